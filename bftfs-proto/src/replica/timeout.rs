@@ -5,7 +5,8 @@
 //! views in a row without such waits reset it: the faulty one may be ending them to get its turn.
 //!
 //! A client can make its own requests wait for as long as it likes. So those waits lengthen only a
-//! timeout of its own. The common one follows the time that replicas need to agree.
+//! timeout of its own, which is never reset. The common one follows the time that replicas need to
+//! agree.
 
 use alloc::collections::{BTreeMap, VecDeque};
 
@@ -46,11 +47,6 @@ impl ClientTimeouts {
         let own = self.0.entry(client).or_insert_with(|| ViewTimeout::starting_at(now));
         own.nanos = own.nanos.max(common.nanos);
         own
-    }
-
-    /// See [`ViewTimeout::count_view`].
-    pub(super) fn count_view(&mut self, was_calm: bool, weak: usize, now: Mono) {
-        self.0.values_mut().for_each(|own| own.count_view(was_calm, weak, now));
     }
 
     /// Called once in a STATUS period.

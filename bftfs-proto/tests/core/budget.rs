@@ -9,6 +9,9 @@ use bytes::Bytes;
 
 use super::support::*;
 
+/// So many openings of a client need no offers, and so no check on arrival.
+const UNCHECKED: u64 = 256;
+
 /// Requests of client 1, each with the signature of another request.
 fn forged(count: u64) -> Vec<Request> {
     let forge = |nonce| Request { signature: open(1, nonce + 1).signature, ..open(1, nonce) };
@@ -28,9 +31,8 @@ fn after_a_forged_request_a_primary_ignores_its_client_for_a_while() {
     let mut primary = Node::new(0);
     let full: Vec<Request> = (0..PIPELINE_BATCHES).map(|nonce| open(2, nonce)).collect();
     full.iter().for_each(|request| assert_ne!(primary.ask(request), []));
-    let count = CLIENT_PENDING_REQUESTS_MAX as u64;
-    forged(count).iter().for_each(|request| assert_eq!(primary.ask(request), []));
-    assert_eq!(primary.replica.status().waiting as u64, count);
+    forged(UNCHECKED).iter().for_each(|request| assert_eq!(primary.ask(request), []));
+    assert_eq!(primary.replica.status().waiting as u64, UNCHECKED);
     let (before, first) = (checks(), batch(&[&full[0]]));
     primary.receive(replica(1), &prepare(1, &first));
     // The pipeline has room from here on.
@@ -50,13 +52,25 @@ fn a_backup_drops_requests_with_invalid_signatures() {
     let mut backup = Node::new(1);
     let good = open(1, 1 << 40);
     backup.receive(replica(2), &Message::Data(Data::Request(good.clone())));
-    forged(1000).iter().for_each(|request| assert_eq!(backup.ask(request), []));
+    forged(UNCHECKED).iter().for_each(|request| assert_eq!(backup.ask(request), []));
     let (before, mut outputs) = (checks(), Vec::new());
     while backup.now.mono.0 < 3 * STATUS_BUSY_NANOS {
         outputs.extend(backup.tick());
     }
     assert_eq!((closed(&outputs), checks() - before), (vec![ClientId(1)], 1));
     assert_eq!(backup.replica.status().waiting, 0);
+}
+
+#[test]
+fn a_flood_of_forged_requests_costs_one_check() {
+    for id in [0, 1] {
+        let mut node = Node::new(id);
+        (0..PIPELINE_BATCHES).for_each(|nonce| drop(node.ask(&open(2, nonce))));
+        let (before, flood) = (checks(), forged(CLIENT_PENDING_REQUESTS_MAX as u64));
+        let outputs: Vec<Out> = flood.iter().flat_map(|request| node.ask(request)).collect();
+        assert_eq!((closed(&outputs), checks() - before), (vec![ClientId(1)], 1));
+        assert_eq!(node.replica.sizes().pending, 4 * id as usize);
+    }
 }
 
 #[test]

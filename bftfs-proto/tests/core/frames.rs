@@ -119,7 +119,7 @@ fn of_clients() -> Vec<Message> {
 fn of_all() -> Vec<(Principal, Message)> {
     let sent = |from, own: Vec<Message>| {
         let (client, digest) = (ClientId(1), open(1, 9).digest(&id()));
-        let offers = Message::Offers(vec![OfferedRequest { client, digest, is_large: true }]);
+        let offers = Message::Offers(vec![OfferedRequest { client, digest, bytes: 9 }]);
         own.into_iter().chain([Message::AskMembers(0), offers]).map(move |message| (from, message))
     };
     sent(replica(0), of_replicas()).chain(sent(client(1), of_clients())).collect()

@@ -174,7 +174,11 @@ proptest! {
         let requests: Vec<Request> = (0..4).map(|nonce| open(2, nonce)).chain(requests).collect();
         for request in &requests {
             note(primary.ask(request));
-            backup.ask(request);
+            for out in backup.ask(request) {
+                if let Out::Send(_, offers @ Message::Offers(_), _) = out {
+                    (1..4).for_each(|by| note(primary.receive(replica(by), &offers)));
+                }
+            }
         }
         for seq in 1..=3 {
             let first = batch(&[&requests[seq - 1]]);

@@ -79,8 +79,9 @@ fn leave_behind(net: &mut Net) -> Liar {
 #[test]
 fn a_timeout_that_grew_during_a_transfer_is_reset_before_the_faulty_replica_leads() {
     let net = &mut settled();
-    leave_behind(net);
-    let ticket = net.submit(0, Operation::Null);
+    let mut liar = leave_behind(net);
+    let (ticket, request) = (net.submit(0, Operation::Null), net.last_request(0));
+    liar.propose(net, &[1, 2], &[&request], false);
     assert!(net.until(2 * SECOND, |net| views(net) == [2; 3]));
     net.heal();
     net.wait(ticket).unwrap().unwrap();

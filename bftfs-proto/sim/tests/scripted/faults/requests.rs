@@ -69,7 +69,12 @@ fn flood(net: &mut Net, to: usize, count: usize) {
 #[test]
 fn a_client_has_a_quota() {
     put_back(Fault::NoQuota, |net| {
-        flood(net, 1, 2 * CLIENT_PENDING_REQUESTS_MAX);
+        let mount = net.mount(1);
+        for number in (1..).take(2 * CLIENT_PENDING_REQUESTS_MAX) {
+            let request = unsigned(net, mount, number).sign(&net.cluster.id, &key(101));
+            net.say(Mount(mount), Machine(1), Message::Request(request));
+        }
+        net.run(MILLI);
         let held = net.hosts[1].replica.sizes();
         assert!(held.pending >= CLIENT_PENDING_REQUESTS_MAX);
         let cluster = Cluster { window: 8, ..net.cluster.clone() };

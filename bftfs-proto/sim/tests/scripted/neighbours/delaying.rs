@@ -2,7 +2,7 @@
 
 use bftfs_fs::Operation;
 use bftfs_proto::config::BULK_BYTES;
-use bftfs_proto::message::{Message, Request};
+use bftfs_proto::message::{Data, Message, Request};
 
 use super::offers::offers;
 use super::rogue::*;
@@ -47,12 +47,15 @@ fn endure(
     named.into_iter().flat_map(|client| client.delay_ms.into_keys()).collect()
 }
 
-/// Replica 1 begins its views just in time, and proposes nothing.
-fn stall_replica_1(net: &mut Net) {
+/// The primary gets no copy of a request. If replica 1 `stalls`, it begins its views just in time,
+/// and proposes nothing.
+fn stall_and_lose_copies(net: &mut Net, stalls: bool) {
     let allowed = (2 * net.hosts[2].replica.status().view_timeout_ms).min(16_000) * MILLI;
+    let (primary, is_faulty) = (primary(net), move |it: &Packet| stalls && it.from == Machine(1));
     net.rule(move |it| match it.message {
-        Message::NewView(_) if it.from == Machine(1) => Fate::Delay(allowed - 200 * MILLI),
-        Message::PrePrepare(_) | Message::Status(_) if it.from == Machine(1) => Fate::Lose,
+        Message::NewView(_) if is_faulty(it) => Fate::Delay(allowed - 200 * MILLI),
+        Message::PrePrepare(_) | Message::Status(_) if is_faulty(it) => Fate::Lose,
+        Message::Data(Data::Request(_)) if it.to == Machine(primary) => Fate::Lose,
         _ => Fate::Pass,
     });
 }
@@ -70,47 +73,74 @@ fn false_complaints_change_nothing() {
     assert_eq!((status.view, status.rejects_by.get("client 4")), (0, None));
 }
 
-/// The client keeps its requests from the primary, which has to fetch one after the other. That
-/// takes ever longer. Perhaps replica 1 `stalls` its views, or the logger writes only every `pause`.
-pub(crate) fn own_late_requests(stalls: bool, pause: u64) {
+/// The client keeps 40 requests at a time from the primary, which fetches one after the other.
+#[test]
+fn a_client_with_late_requests_soon_changes_no_more_views() {
     let (mut scene, mut rogue) = scene();
-    scene.pause = pause;
     scene.spread(Sites::new(20, 20), &[2, 3, 1]);
-    scene.is_cut = if stalls {
-        |it| {
-            it.from == Machine(1)
-                && matches!(it.message, Message::PrePrepare(_) | Message::Status(_))
-        }
-    } else {
-        |_| false
-    };
-    let causes = endure(&mut scene, 60, 5000, |scene| {
-        let primary = primary(&scene.net);
-        let backups: Vec<usize> = ALL.into_iter().filter(|at| *at != primary).collect();
+    endure(&mut scene, 60, 100, |scene| {
         for slot in 0..40 {
-            let request = rogue.next_of(&scene.net, slot, write(scene.log, 0, 100 << 10));
-            rogue.send(&mut scene.net, &backups, &request);
+            let (to, large) = (backups(&scene.net), write(scene.log, 0, 100 << 10));
+            let request = rogue.next_of(&scene.net, slot, large);
+            rogue.send(&mut scene.net, &to, &request);
         }
         scene.run(4 * SECOND);
     });
-    assert!(scene.net.hosts[2].replica.view().0 > 1, "the setup");
-    assert!(stalls || causes == ["late_requests"], "{causes:?}");
+    let view = scene.net.hosts[2].replica.view().0;
+    assert!((2..=4).contains(&view), "{view}");
+}
+
+fn backups(net: &Net) -> Vec<usize> {
+    ALL.into_iter().filter(|at| *at != primary(net)).collect()
+}
+
+/// In each view the client has a request that the primary never gets, so that the view ends. Perhaps
+/// replica 1 `stalls` its own views. The logger writes after each `pause`.
+fn overdue_in_every_view(stalls: bool, pause: u64) -> Vec<String> {
+    let (mut scene, mut rogue) = scene();
+    let mut last_view = None;
+    scene.pause = pause;
+    endure(&mut scene, 70, 2000, |scene| {
+        let net = &mut scene.net;
+        let status = net.hosts[2].replica.status();
+        stall_and_lose_copies(net, stalls);
+        if status.active && last_view.replace(status.view) != Some(status.view) {
+            let slot = u16::try_from(status.view % 40).unwrap();
+            let request = rogue.next_of(net, slot, write(scene.log, 0, 20 << 10));
+            let to = backups(net);
+            rogue.send(net, &to, &request);
+        }
+        scene.run(SECOND / 4);
+    })
 }
 
 #[test]
-fn late_requests_raise_no_timeout_for_others() {
-    own_late_requests(false, 200 * MILLI);
+fn overdue_requests_raise_no_timeout_for_others_and_their_client_is_named() {
+    assert_eq!(overdue_in_every_view(false, 200 * MILLI), ["late_requests"]);
 }
 
 #[test]
-fn late_requests_give_a_faulty_primary_no_time_at_night() {
-    own_late_requests(true, 20 * SECOND);
+fn overdue_requests_give_a_faulty_primary_no_time() {
+    overdue_in_every_view(true, 200 * MILLI);
+}
+
+#[test]
+fn overdue_requests_give_a_faulty_primary_no_time_at_night() {
+    overdue_in_every_view(true, 5 * SECOND);
+}
+
+#[cfg(feature = "faults")]
+#[test]
+#[should_panic(expected = "highest_timeout: 16000")]
+fn control_all_clients_share_one_timeout() {
+    FAULT.set(Some(bftfs_proto::replica::Fault::SharedTimeout));
+    overdue_in_every_view(true, 20 * SECOND);
 }
 
 #[test]
 fn control_a_faulty_primary_has_no_client() {
     let (mut scene, _) = scene();
-    stall_replica_1(&mut scene.net);
+    stall_and_lose_copies(&mut scene.net, true);
     scene.net.step(0, bftfs_proto::engine::Input::Stop);
     endure(&mut scene, 10, 2000, |scene| scene.run(SECOND));
 }
@@ -136,7 +166,7 @@ fn requests_that_drip_to_the_backups_hold_up_no_logger() {
 
 /// At the site of the primary, the client gives that replica alone so many requests of this size,
 /// four times a second.
-pub(crate) fn to_the_primary_alone(count: usize, bytes: usize) {
+fn to_the_primary_alone(count: usize, bytes: usize) {
     let (mut scene, mut rogue) = scene();
     scene.spread(Sites::new(20, 20), &[2, 3, 0]);
     endure(&mut scene, 25, 300, |scene| {

@@ -7,7 +7,7 @@ use super::sites::{AWAY, Sites};
 use crate::net::*;
 
 /// At each of these sites, a program writes a large file in a new directory.
-pub(crate) fn copies(sites: Sites, homes: &[usize], seconds: u64) {
+fn copies(sites: Sites, homes: &[usize], seconds: u64) {
     let (mut scene, megabits) = (Scene::new(false), sites.megabits[0]);
     let start = |home: &usize| {
         let mount = scene.net.default_mount(USER);
@@ -37,7 +37,7 @@ pub(crate) fn copies(sites: Sites, homes: &[usize], seconds: u64) {
     );
 }
 
-pub(crate) fn uneven(trip: u64, megabits: u64) -> Sites {
+fn uneven(trip: u64, megabits: u64) -> Sites {
     let mut sites = Sites::new(trip, megabits);
     sites.unevenness = 8;
     sites
@@ -51,6 +51,14 @@ fn copies_at_all_sites_do_not_hold_up_a_logger() {
 #[test]
 fn copies_that_share_their_uplinks_unevenly_do_not_hold_up_a_logger() {
     copies(uneven(20, 20), &[0, 1, 2, 3], 60);
+}
+
+#[cfg(feature = "faults")]
+#[test]
+#[should_panic(expected = "MiB between replicas")]
+fn control_the_primary_waits_for_no_offers() {
+    FAULT.set(Some(bftfs_proto::replica::Fault::NoOffers));
+    copies(Sites::new(20, 20), &[0, 1, 2, 3], 15);
 }
 
 #[test]

@@ -9,7 +9,8 @@ use bftfs_proto::types::{ClientId, ReplicaId};
 
 use super::rogue::{ALL, Rogue};
 use super::scene::*;
-use crate::net::End::Machine;
+use crate::admin::set;
+use crate::net::End::{Machine, Mount};
 use crate::net::*;
 
 const LARGE: usize = 64 << 10;
@@ -62,7 +63,7 @@ fn proposed(net: &Net) -> Vec<Digest> {
 
 pub(super) fn offers(client: u32, digests: &[Digest]) -> Message {
     let offer =
-        |it: &Digest| OfferedRequest { client: ClientId(client), digest: *it, is_large: true };
+        |it: &Digest| OfferedRequest { client: ClientId(client), digest: *it, bytes: 1 << 20 };
     Message::Offers(digests.iter().map(offer).collect())
 }
 
@@ -108,8 +109,7 @@ fn a_request_that_a_faulty_backup_forwards_needs_offers_too() {
     scene.net.hosts[3].runs = false;
     scene.net.say(Machine(3), Machine(0), Message::Data(Data::Request(request.clone())));
     scene.net.run(3 * SECOND);
-    let offer = offers(USER, &[request.digest(&scene.net.cluster.id)]);
-    assert!(scene.net.sent.iter().any(|it| it.message == offer), "the setup");
+    assert_eq!(scene.net.hosts[0].replica.status().waiting, 1, "the setup");
     assert!(!proposed(&scene.net).contains(&request.digest(&scene.net.cluster.id)));
 }
 
@@ -119,7 +119,7 @@ fn a_restarted_primary_is_offered_the_request_again() {
     net.hosts[0].runs = false;
     let (ticket, _) = submit(net, *mount);
     net.run(50 * MILLI);
-    net.lose(|it| brings(it, &[1]));
+    net.lose(|it| brings(it, &[1]) && matches!(it.message, Message::Request(_)));
     net.restart(1, key(1));
     (1..4).for_each(|at| net.step(at, Input::Silent(ReplicaId(0))));
     [2, 3].into_iter().for_each(|at| net.step(at, Input::Connected(ReplicaId(1), true)));
@@ -179,6 +179,23 @@ fn a_copy_that_is_on_its_way_during_a_view_change_is_taken() {
     (0..3).for_each(|at| net.step(at, Input::Rotate));
     assert!(millis(net, ticket) < 400);
     assert_eq!((copies(net), views(net)), (1, 1));
+}
+
+/// Replica 3 and one other offer a request, of which no copy gets through.
+#[test]
+fn the_offers_of_a_replaced_machine_do_not_count() {
+    let (net, mount) = &mut cluster(LEVEL);
+    let admin = net.mount(2);
+    net.lose(|it| brings(it, &[0, 2]) && it.from == Mount(0) || is_copy(it));
+    submit(net, *mount);
+    net.run(200 * MILLI);
+    assert!(copies(net) > 0, "the setup");
+    net.call(admin, set(3, 3, Some(7))).unwrap();
+    assert!(net.until(SECOND, |net| net.hosts[2].replica.members().generation == 1));
+    net.run(10 * MILLI);
+    net.sent.clear();
+    net.run(3 * SECOND);
+    assert_eq!(copies(net), 0);
 }
 
 #[test]
