@@ -9,6 +9,28 @@ use fastrand::Rng;
 
 use crate::faults::{Faulty, Sabotage, StorageFault};
 
+/// Who shares the cluster with the programs of a timed run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum Company {
+    /// A Byzantine replica, on a local network
+    Liar,
+    /// Correct clients that copy large files, on sites with uplinks
+    Copies,
+    /// A Byzantine replica with its clients, on sites with uplinks
+    Organisation,
+}
+
+impl Company {
+    /// That of a seed. Other choices leave the sites out.
+    pub(crate) fn of(seed: u64, choices: &Choices) -> Self {
+        choices.company.unwrap_or(match seed % 5 {
+            2 if choices.leave_all_to_seed() => Self::Copies,
+            3 | 4 if choices.leave_all_to_seed() => Self::Organisation,
+            _ => Self::Liar,
+        })
+    }
+}
+
 /// Overrides of what the seed would choose.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Choices {
@@ -33,6 +55,8 @@ pub struct Choices {
     pub replace: bool,
     /// Replicas are also added and removed.
     pub resize: bool,
+    /// Who is beside the programs of the workload `timed`.
+    pub company: Option<Company>,
     /// A rule of the simulated world to violate.
     pub sabotage: Option<Sabotage>,
     /// A rule of the core that every replica violates. Needs the feature `faults`.

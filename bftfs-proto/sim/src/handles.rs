@@ -37,10 +37,13 @@ use fastrand::Rng;
 use crate::coverage::Case;
 use crate::host::HostOutput;
 use crate::invariants::Violation;
+use crate::organisation::Targets;
+use crate::trace::brief;
 
 use kernel::Kernel;
 pub(crate) use kernel::{Command, MountPlan};
 use script::{Job, Task};
+pub(crate) use timed::neighbours::{ASSAULT_NANOS, Neighbours};
 pub(crate) use timed::{Schedule, Times};
 use troubles::SECOND;
 pub(crate) use troubles::SESSION_NANOS;
@@ -55,6 +58,8 @@ pub(crate) struct Programs {
     script: Option<Task<'static>>,
     /// Only the workload `timed` has one.
     pub(crate) schedule: Option<Schedule>,
+    /// The mount that [`Command::Mount`] starts, if there is one.
+    pub(crate) late_mount: Option<usize>,
 }
 
 impl fmt::Debug for Programs {
@@ -68,6 +73,14 @@ fn any_mount(rng: &mut Rng, timeout_nanos: u64, is_idle: bool) -> MountPlan {
     let (mut policy, kind) = (ReadPolicy::default(), rng.u8(0..12));
     (policy.is_strict, policy.caches) = (kind == 0, kind > 2);
     MountPlan { policy, writes_behind: kind > 3, async_append: false, timeout_nanos, is_idle }
+}
+
+/// Those of the logger, which is a default mount, and of its rival.
+fn timed_mounts(rng: &mut Rng) -> Vec<MountPlan> {
+    let rival = any_mount(rng, TIMEOUT_NANOS, false);
+    let mut logger = MountPlan { writes_behind: true, ..rival };
+    (logger.policy.is_strict, logger.policy.caches) = (false, true);
+    vec![logger, rival]
 }
 
 impl Programs {
@@ -88,18 +101,44 @@ impl Programs {
         let kernel = Rc::new(RefCell::new(Kernel::new(rng, mounts, &points, events)));
         let shared = Rc::clone(&kernel);
         let script = Box::pin(async move { script::run(&shared, &jobs).await });
-        Self { kernel, script: Some(script), schedule: None }
+        Self { kernel, script: Some(script), schedule: None, late_mount: None }
     }
 
     /// Those of the workload `timed`. Their mounts have no troubles.
     pub(crate) fn timed(mut rng: Rng, schedule: Schedule, events: Option<usize>) -> Self {
-        let rival = any_mount(&mut rng, TIMEOUT_NANOS, false);
-        let mut logger = MountPlan { writes_behind: true, ..rival };
-        (logger.policy.is_strict, logger.policy.caches) = (false, true);
-        let kernel = Rc::new(RefCell::new(Kernel::new(rng, vec![logger, rival], &[], events)));
+        let mounts = timed_mounts(&mut rng);
+        let kernel = Rc::new(RefCell::new(Kernel::new(rng, mounts, &[], events)));
         let shared = Rc::clone(&kernel);
         let script = Box::pin(async move { timed::run(&shared, schedule).await });
-        Self { kernel, script: Some(script), schedule: Some(schedule) }
+        Self { kernel, script: Some(script), schedule: Some(schedule), late_mount: None }
+    }
+
+    /// The same on sites. The mounts of administrators neither cache nor write behind.
+    pub(crate) fn on_sites(
+        mut rng: Rng,
+        schedule: Schedule,
+        neighbours: Neighbours,
+        events: Option<usize>,
+    ) -> Self {
+        let (mut mounts, last) = (timed_mounts(&mut rng), neighbours.administrator());
+        let plain = MountPlan { policy: ReadPolicy::default(), writes_behind: false, ..mounts[0] };
+        mounts.resize_with(last + 1, || any_mount(&mut rng, TIMEOUT_NANOS, false));
+        neighbours.administrators().into_iter().for_each(|mount| mounts[mount] = plain);
+        let kernel = Rc::new(RefCell::new(Kernel::new(rng, mounts, &[], events)));
+        let shared = Rc::clone(&kernel);
+        let script =
+            Box::pin(async move { timed::neighbours::run(&shared, schedule, &neighbours).await });
+        Self { kernel, script: Some(script), schedule: Some(schedule), late_mount: Some(last) }
+    }
+
+    /// The files of the faulty clients, once they are made.
+    pub(crate) fn targets(&self) -> Option<Targets> {
+        self.kernel.borrow().targets
+    }
+
+    /// Whether the revocation of all faulty clients has returned.
+    pub(crate) fn is_revoked(&self) -> bool {
+        self.kernel.borrow().is_revoked
     }
 
     pub(crate) fn mounts(&self) -> Vec<MountPlan> {
@@ -121,7 +160,7 @@ impl Programs {
         let mut kernel = self.kernel.borrow_mut();
         kernel.violation.take().map_or(Ok(()), Err)?;
         Ok(kernel.next_command().inspect(|(mount, command)| {
-            kernel.trace.note(now, format!("mount {mount}: {command:?}"));
+            kernel.trace.note(now, brief(format_args!("mount {mount}: {command:?}")));
         }))
     }
 
@@ -149,7 +188,7 @@ impl Programs {
                     let highest = mounted.fetched.entry(ino).or_default();
                     *highest = offset.max(*highest);
                 }
-                format!("sends {how:?} {operation:?}")
+                brief(format_args!("sends {how:?} {operation:?}"))
             }
             HostOutput::Lost(changes) => {
                 mounted.losses += 1;

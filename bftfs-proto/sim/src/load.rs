@@ -30,7 +30,7 @@ pub enum Load {
     History,
     /// Programs open, lock, write, sync, unlink, close and die, while their mounts are cut off
     Handles,
-    /// Programs sync, lock and measure their calls for up to 20 minutes, while a replica lies
+    /// Programs sync, lock and measure their calls, beside copies, a liar or faulty clients
     Timed,
     /// Fill, cut and damage the small disks and the buckets of real stores
     Storage,

@@ -11,7 +11,7 @@ use bftfs_adversary::Role;
 use bftfs_proto::Digest;
 use bftfs_sim::faults::{Sabotage, StorageFault};
 use bftfs_sim::trace::note_panics;
-use bftfs_sim::{Choices, Load, RunReport};
+use bftfs_sim::{Choices, Company, Load, RunReport};
 use clap::{Parser, ValueEnum as _};
 use signal_hook::consts::SIGPIPE;
 use signal_hook::flag::register_conditional_default;
@@ -61,6 +61,9 @@ struct Arguments {
     /// The workload of clients; `mixed` if not given
     #[arg(long)]
     workload: Option<Load>,
+    /// With `--workload timed`, who is beside its programs; chosen by each seed if not given
+    #[arg(long)]
+    company: Option<Company>,
     /// Number of seeds that run concurrently
     #[arg(long, default_value_t = 1)]
     jobs: usize,
@@ -219,6 +222,7 @@ fn run(arguments: &Arguments, seed: u64) -> RunReport {
         no_caches: arguments.no_caches,
         replace: arguments.replace,
         resize: arguments.resize,
+        company: arguments.company,
         events: arguments.events,
         storage_fault: arguments.storage_fault,
         sabotage: arguments.sabotage.and_then(Broken::sabotage),
@@ -252,6 +256,8 @@ fn options(arguments: &Arguments) -> String {
     add("faulty", arguments.faulty.map(|n| n.to_string()));
     let load = arguments.workload.and_then(|load| load.to_possible_value());
     add("workload", load.map(|load| load.get_name().into()));
+    let company = arguments.company.and_then(|company| company.to_possible_value());
+    add("company", company.map(|company| company.get_name().into()));
     let rule = arguments.sabotage.and_then(|rule| rule.to_possible_value());
     #[cfg(feature = "faults")]
     add("fault", arguments.fault.map(|fault| fault.to_string()));

@@ -2,7 +2,7 @@
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
-use std::fmt::Debug;
+use std::fmt::{self, Debug, Write};
 
 /// Number of events that are kept, unless a run asks for more.
 const LAST_EVENTS: usize = 20;
@@ -41,6 +41,20 @@ impl<E> Trace<E> {
         };
         self.events.iter().map(line).collect()
     }
+}
+
+/// Formats no more than a line shows: a write may have a mebibyte.
+pub(crate) fn brief(text: fmt::Arguments<'_>) -> String {
+    struct Line(String);
+    impl Write for Line {
+        fn write_str(&mut self, part: &str) -> fmt::Result {
+            self.0.push_str(part);
+            if self.0.len() > EVENT_TEXT_BYTES { Err(fmt::Error) } else { Ok(()) }
+        }
+    }
+    let mut line = Line(String::new());
+    let _is_cut = line.write_fmt(text);
+    line.0
 }
 
 thread_local! {

@@ -11,6 +11,7 @@ mod liars;
 mod links;
 mod machines;
 mod mounts;
+mod neighbours;
 mod node;
 mod operator;
 mod order;
@@ -33,7 +34,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bftfs_adversary::Adversary;
 use bftfs_proto::auth::MAC_BYTES;
-use bftfs_proto::config::Cluster;
+use bftfs_proto::config::{BULK_BYTES, Cluster};
 use bftfs_proto::engine::{Input, To};
 use bftfs_proto::message::Message;
 use bftfs_proto::replica::Replica;
@@ -48,7 +49,9 @@ use crate::handles::Programs;
 use crate::host::ClientHost;
 use crate::invariants::{RunHistory, Violation};
 use crate::network::Network;
+use crate::organisation::Organisation;
 use crate::rogue::Rogue;
+use crate::sites::{SiteFrame, Sites};
 use crate::trace::{Trace, caught};
 use crate::workload::Workload;
 
@@ -106,6 +109,9 @@ pub struct World<W: Workload> {
     /// Mounts whose client is being revoked, or getting another key.
     doomed: BTreeSet<Mount>,
     uplinks: Uplinks,
+    /// If there are any, all frames travel between them, and none is lost.
+    sites: Option<Sites>,
+    organisation: Option<Organisation>,
     workload: W,
     /// If there are any, the workload only provides the service and checks its last state.
     programs: Option<Programs>,
@@ -151,6 +157,7 @@ impl<W: Workload> World<W> {
         let forgotten: u64 = self.nodes.iter().map(|node| node.disk().forgotten).sum();
         let times = self.programs.as_ref().map(Programs::times).unwrap_or_default();
         let moves = self.liars.values().filter_map(Adversary::moves);
+        let moves = moves.chain(self.organisation.as_ref().map(Organisation::moves));
         RunReport {
             last_events: match (&violation, &self.programs) {
                 (Some(_), Some(programs)) => moves.chain(programs.last_events()).collect(),
@@ -409,6 +416,8 @@ impl<W: Workload> World<W> {
             Event::Policy(id, life) => return self.tick_policy(id, life),
             Event::Slice(id) => self.on_slice(id),
             Event::Mended(id) => return self.mend_uplink(id),
+            Event::Uplinks => self.carry_slice(),
+            Event::Organisation => self.tick_organisation(),
             Event::Free(_) => {}
         }
         Ok(())
@@ -418,12 +427,22 @@ impl<W: Workload> World<W> {
         let encoded = message.encode();
         for to in self.receivers(from, to).into_iter().filter(|to| *to != from) {
             let frame = self.network.key(from, to).seal(&encoded);
-            self.put_on_link(from, to, 0, &frame);
+            // As in `bftfs-net`, an offer follows the request that it is about.
+            if self.sites.is_some() && matches!(message, Message::Offer(..)) {
+                self.put_on_uplink(SiteFrame { from, to, bytes: frame, delay: 0 }, true);
+            } else {
+                self.put_on_link(from, to, 0, &frame);
+            }
         }
     }
 
     fn put_on_link(&mut self, from: Principal, to: Principal, later: u64, frame: &[u8]) {
         self.bytes_handled += frame.len() as u64;
+        if self.sites.is_some() {
+            let is_large = frame.len() > MAC_BYTES + BULK_BYTES;
+            let frame = SiteFrame { from, to, bytes: frame.to_vec(), delay: later };
+            return self.put_on_uplink(frame, is_large);
+        }
         let rng = self.dice.of(Concern::Link(from, to));
         for delay in self.network.fate(rng, &self.plan, from, to) {
             self.after(later + delay, Event::Frame { from, to, bytes: frame.to_vec() });

@@ -10,9 +10,10 @@ use fastrand::Rng;
 
 use crate::coverage::Case;
 use crate::invariants::Violation;
+use crate::organisation::Targets;
 use crate::trace::Trace;
 
-use super::timed::Times;
+use super::timed::{Bound, Times};
 use super::troubles::{Point, Troubles};
 
 /// An input for the file client of a mount.
@@ -25,6 +26,8 @@ pub(crate) enum Command {
     Drained(LockQuestion),
     /// Its links are there again.
     Reconnect,
+    /// It is started.
+    Mount,
 }
 
 /// The options of a mount.
@@ -70,6 +73,12 @@ pub(super) struct Kernel {
     pub(super) violation: Option<Violation>,
     pub(super) cases: BTreeSet<Case>,
     pub(super) times: Times,
+    /// What holds for the timed calls that begin now.
+    pub(super) bound: Bound,
+    /// The files of the faulty clients, once they are made.
+    pub(super) targets: Option<Targets>,
+    /// Whether the revocation of all faulty clients has returned.
+    pub(super) is_revoked: bool,
     pub(super) trace: Trace<String>,
 }
 
@@ -100,6 +109,9 @@ impl Kernel {
             violation: None,
             cases: BTreeSet::new(),
             times: Times::default(),
+            bound: Bound::default(),
+            targets: None,
+            is_revoked: false,
             trace: Trace::keeping(events),
             rng,
         }

@@ -4,8 +4,12 @@
 //! a file of its own. Both rest at night. No call waits for another mount, a lock or a bucket, and
 //! the checkers know nothing of views, timeouts or who is to blame.
 
+pub(super) mod neighbours;
+
 use std::cell::RefCell;
+use std::future::poll_fn;
 use std::ops::Range;
+use std::pin::pin;
 
 use bftfs_fs::client::FileCall;
 use bftfs_fs::{Errno, Lock, LockClass, LockKind, ROOT, Touch};
@@ -20,6 +24,8 @@ use super::troubles::SECOND;
 
 /// The bounds hold once the network has been timely, and all correct replicas up, for so long.
 const TIMELY_NANOS: u64 = 30 * SECOND;
+/// Without faults, they hold once all have had this time to make their files.
+const START_NANOS: u64 = 8 * SECOND;
 /// No call takes longer.
 const CALL_NANOS_MAX: u64 = 5 * SECOND;
 /// Faulty replicas add no more to the median of a program's ordered calls.
@@ -38,19 +44,35 @@ const NIGHT_NANOS: u64 = 2 * SESSION_NANOS + 30 * SECOND;
 pub(crate) struct Schedule {
     /// When the faults of the network and of correct replicas end.
     pub(crate) calm_at: u64,
+    /// When the bounds begin to hold.
+    judged_from: u64,
     /// For how long the Byzantine replicas lie.
     pub(crate) attack_nanos: u64,
 }
 
 impl Schedule {
-    fn judged_from(self) -> u64 {
-        self.calm_at + TIMELY_NANOS
+    pub(crate) fn after_faults(calm_at: u64, attack_nanos: u64) -> Self {
+        Self { calm_at, judged_from: calm_at + TIMELY_NANOS, attack_nanos }
+    }
+
+    pub(crate) fn without_faults(attack_nanos: u64) -> Self {
+        Self { calm_at: 0, judged_from: START_NANOS, attack_nanos }
     }
 
     pub(crate) fn attack(self) -> Range<u64> {
-        let start = self.judged_from() + USUAL_NANOS;
+        let start = self.judged_from + USUAL_NANOS;
         start..start + self.attack_nanos
     }
+}
+
+/// How long calls may take.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Bound {
+    /// The invariant.
+    name: &'static str,
+    /// No earlier time counts.
+    from: u64,
+    nanos: u64,
 }
 
 /// What the programs of a run have measured, in nanoseconds.
@@ -71,29 +93,56 @@ struct Program<'a> {
     records: Vec<u64>,
 }
 
-/// Runs both programs. I52: no call of a connected mount fails, and it loses no lock and no
-/// acknowledged change. I28 and I34 judge the losses that the mount itself reports.
-pub(super) async fn run(kernel: &RefCell<Kernel>, schedule: Schedule) {
-    let judge = |ended: Returns| {
-        if let Err(failed) = ended {
-            kernel.borrow_mut().fail(format!("I52: a call of a connected mount gives {failed:?}"));
+/// I52: no call of a connected mount fails, and it loses no lock and no acknowledged change. I28
+/// and I34 judge the losses that the mount itself reports.
+fn judge(kernel: &RefCell<Kernel>, ended: Returns) {
+    if let Err(failed) = ended {
+        kernel.borrow_mut().fail(format!("I52: a call of a connected mount gives {failed:?}"));
+    }
+}
+
+/// I50, I59 and I60: a call ends within the bound that holds when it begins.
+async fn timed<T>(me: &Process<'_>, what: &str, call: impl Future<Output = T>) -> T {
+    let Bound { name, from, nanos } = me.kernel().bound;
+    let (began, mut call) = (me.now().max(from), pin!(call));
+    poll_fn(|context| {
+        let (result, took) = (call.as_mut().poll(context), me.now().saturating_sub(began));
+        me.require(took <= nanos, || format!("{name}: {what} takes over {} ms", nanos / MILLI));
+        let mut kernel = me.kernel();
+        kernel.times.longest = kernel.times.longest.max(took);
+        if result.is_pending() {
+            kernel.wake_at = kernel.wake_at.min(began + nanos + 1);
         }
-    };
+        result
+    })
+    .await
+}
+
+async fn try_lock(me: &Process<'_>, file: File) -> Returns {
+    let (open, end) = (file.open, i64::MAX.unsigned_abs());
+    let lock = Lock { start: 0, end, kind: LockKind::Write, owner: open.0, pid: 1 };
+    me.call(FileCall::Lock { open, lock, class: LockClass::Flock, wait: false }).await.map(drop)
+}
+
+/// Runs both programs.
+pub(super) async fn run(kernel: &RefCell<Kernel>, schedule: Schedule) {
+    let from = schedule.judged_from;
+    kernel.borrow_mut().bound = Bound { name: "I50", from, nanos: CALL_NANOS_MAX };
     let all = async {
         let mut logger = Program::start(Process::new(kernel, 0), schedule, None).await?;
         let mut rival = Program::start(Process::new(kernel, 1), schedule, Some(&logger)).await?;
         let dusk = schedule.attack().start + logger.me.draw(60 * SECOND..120 * SECOND);
         let night = dusk..dusk + NIGHT_NANOS;
         join(vec![
-            Box::pin(async { judge(logger.work(&night).await) }),
-            Box::pin(async { judge(rival.work(&night).await) }),
+            Box::pin(async { judge(kernel, logger.work(&night).await) }),
+            Box::pin(async { judge(kernel, rival.work(&night).await) }),
         ])
         .await;
         rival.round().await?;
         logger.audit(&rival.me).await?;
         rival.audit(&logger.me).await
     };
-    judge(all.await);
+    judge(kernel, all.await);
 }
 
 fn median(mut nanos: Vec<u64>) -> u64 {
@@ -114,25 +163,31 @@ impl<'a> Program<'a> {
         let is_logger = logger.is_none();
         let program = Self { me, schedule, is_logger, lock, log, records: Vec::new() };
         if is_logger {
-            program.try_lock().await?;
+            try_lock(&program.me, lock).await?;
         }
         Ok(program)
     }
 
-    /// I51: faulty replicas add little to the median of the ordered calls.
-    async fn work(&mut self, night: &Range<u64>) -> Returns {
+    /// Works until the attack begins. Returns the times of ordered calls just before it.
+    async fn usual_calls(&mut self) -> Returns<Vec<u64>> {
         while self.me.now() < self.schedule.calm_at {
             self.round().await?;
             self.me.sleep(SECOND).await;
         }
-        let (attack, mut usual, mut attacked) = (self.schedule.attack(), Vec::new(), Vec::new());
-        self.sleep_until(self.schedule.judged_from()).await;
+        let (attack, mut usual) = (self.schedule.attack(), Vec::new());
+        self.sleep_until(self.schedule.judged_from).await;
         for _ in 0..USUAL_CALLS {
             usual.push(self.round().await?);
         }
         let is_early = self.me.now() < attack.start;
         self.me.require(is_early, || format!("I51: without a liar, calls take {usual:?} ns"));
         self.sleep_until(attack.start).await;
+        Ok(usual)
+    }
+
+    async fn work(&mut self, night: &Range<u64>) -> Returns {
+        let (attack, mut attacked) = (self.schedule.attack(), Vec::new());
+        let usual = self.usual_calls().await?;
         // A primary may be judged differently by single calls and by calls in a row.
         let in_a_row = self.me.pick(&[1, 1, 5, 25]);
         while self.me.now() < attack.end {
@@ -144,6 +199,12 @@ impl<'a> Program<'a> {
             let next = if night.contains(&next) { night.end } else { next };
             self.sleep_until(next.min(attack.end)).await;
         }
+        self.judge_growth(usual, attacked);
+        Ok(())
+    }
+
+    /// I51: faulty replicas add little to the median of the ordered calls.
+    fn judge_growth(&self, usual: Vec<u64>, attacked: Vec<u64>) {
         let (calls, usual, attacked) = (attacked.len(), median(usual), median(attacked));
         let growth = attacked.saturating_sub(usual);
         self.note(|times| times.growth = times.growth.max(growth));
@@ -151,7 +212,6 @@ impl<'a> Program<'a> {
             let (usual, attacked) = (usual / MILLI, attacked / MILLI);
             format!("I51: the median of {calls} calls has grown from {usual} to {attacked} ms")
         });
-        Ok(())
     }
 
     /// Makes one call that has to be ordered, and returns its time. Sometimes others follow.
@@ -160,7 +220,7 @@ impl<'a> Program<'a> {
         if self.is_logger {
             self.append(true).await?;
         } else {
-            let taken = self.timed("a lock", self.try_lock()).await;
+            let taken = timed(&self.me, "a lock", try_lock(&self.me, self.lock)).await;
             self.me.require(taken == Err(Failed::With(Errno::EAGAIN)), || {
                 format!("I52: a lock that another mount holds gives {taken:?}")
             });
@@ -168,7 +228,8 @@ impl<'a> Program<'a> {
         let took = self.me.now() - began;
         if self.me.one_in(8) {
             self.append(false).await?;
-            let read = self.timed("a read", self.me.read(self.log, 0..4096, Touch::Never)).await?;
+            let read =
+                timed(&self.me, "a read", self.me.read(self.log, 0..4096, Touch::Never)).await?;
             self.require_all(&read);
         }
         Ok(took)
@@ -176,31 +237,14 @@ impl<'a> Program<'a> {
 
     async fn append(&mut self, synced: bool) -> Returns {
         let record = self.me.number();
-        self.timed("a write", self.me.write(self.log, None, record, synced)).await?;
+        timed(&self.me, "a write", self.me.write(self.log, None, record, synced)).await?;
         self.records.push(record);
         Ok(())
     }
 
-    async fn try_lock(&self) -> Returns {
-        let (open, end) = (self.lock.open, i64::MAX.unsigned_abs());
-        let lock = Lock { start: 0, end, kind: LockKind::Write, owner: open.0, pid: 1 };
-        let call = FileCall::Lock { open, lock, class: LockClass::Flock, wait: false };
-        self.me.call(call).await.map(drop)
-    }
-
-    /// I50: every call ends within the bound.
-    async fn timed<T>(&self, name: &str, call: impl Future<Output = T>) -> T {
-        let began = self.me.now().max(self.schedule.judged_from());
-        let result = call.await;
-        let took = self.me.now().saturating_sub(began);
-        self.note(|times| times.longest = times.longest.max(took));
-        self.me.require(took <= CALL_NANOS_MAX, || format!("I50: {name} took {} ms", took / MILLI));
-        result
-    }
-
     /// Has a process of the other mount read the log.
     async fn audit(&self, other: &Process<'_>) -> Returns {
-        self.timed("a sync", self.me.sync(self.log)).await?;
+        timed(&self.me, "a sync", self.me.sync(self.log)).await?;
         self.require_all(&other.contents(self.log.ino).await?);
         Ok(())
     }

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bftfs_fs::behind::BehindSettings;
 use bftfs_fs::{
     Attributes, Call, Credentials, Errno, FileSystem, FileType, Ino, Operation, Outcome, ROOT,
-    Response, Touch, decode_outcome,
+    RegisteredClient, Response, Touch, decode_outcome, registry,
 };
 use bftfs_proto::Tree;
 use bftfs_proto::client::How;
@@ -19,7 +19,7 @@ use bftfs_proto::types::{ClientId, Seq, SessionId, Wall};
 use bytes::Bytes;
 use fastrand::Rng;
 
-use super::{Workload, mount_of};
+use super::{Admission, Workload, mount_of};
 use crate::clock::MILLI;
 use crate::invariants::Violation;
 use crate::linear::{Calls, Invocation};
@@ -279,6 +279,15 @@ impl Workload for DiariesLoad {
             Some((mount, n)) => Err(format!("I10: mount {mount} lost {n} appends silently")),
             None => Ok(()),
         }
+    }
+
+    fn registry_changes(&self, state: &Tree) -> u64 {
+        if self.service.administrators.is_empty() { 0 } else { registry::generation(state) }
+    }
+
+    fn standings(&self, state: &Tree, _: &[ClientId]) -> BTreeMap<ClientId, Admission> {
+        let standing = |of: RegisteredClient| Admission { key: of.key, revoked: of.rule.is_none() };
+        registry::clients(state).map(|(id, record)| (id, standing(record))).collect()
     }
 
     /// Mounts write behind only at the latest.

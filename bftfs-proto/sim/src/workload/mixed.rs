@@ -181,9 +181,8 @@ impl Workload for MixedLoad {
         registry::generation(state)
     }
 
-    fn standings(&self, state: &Tree, _: &[ClientId]) -> BTreeMap<ClientId, Admission> {
-        let standing = |of: RegisteredClient| Admission { key: of.key, revoked: of.rule.is_none() };
-        registry::clients(state).map(|(id, record)| (id, standing(record))).collect()
+    fn standings(&self, state: &Tree, rogues: &[ClientId]) -> BTreeMap<ClientId, Admission> {
+        self.diaries.standings(state, rogues)
     }
 
     fn level(&self) -> u32 {

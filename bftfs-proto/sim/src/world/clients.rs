@@ -16,6 +16,7 @@ use crate::dice::Concern;
 use crate::handles::Programs;
 use crate::host::HostOutput;
 use crate::invariants::Violation;
+use crate::organisation::Organisation;
 use crate::rogue::Rogue;
 use crate::workload::{Workload, first_ticket};
 
@@ -32,11 +33,12 @@ const ROGUE_NANOS: u64 = 50 * MILLI;
 
 impl<W: Workload> World<W> {
     pub(super) fn rogue_ids(&self) -> Vec<ClientId> {
-        self.rogues.iter().map(Rogue::id).collect()
+        let organised = self.organisation.iter().flat_map(Organisation::clients);
+        self.rogues.iter().map(Rogue::id).chain(organised).collect()
     }
 
     pub(super) fn is_rogue(&self, who: Principal) -> bool {
-        self.rogues.iter().any(|rogue| Principal::Client(rogue.id()) == who)
+        matches!(who, Principal::Client(id) if self.rogue_ids().contains(&id))
     }
 
     pub(super) fn client_clock(&self, id: Mount) -> Now {

@@ -78,6 +78,10 @@ pub(super) enum Event {
     Slice(Mount),
     /// Its trouble ends.
     Mended(Mount),
+    /// The uplinks of the sites have carried some bytes.
+    Uplinks,
+    /// The faulty organisation acts.
+    Organisation,
 }
 
 impl Event {

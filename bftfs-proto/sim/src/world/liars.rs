@@ -129,10 +129,17 @@ impl<W: Workload> World<W> {
 
     /// Sends a message of a replica, which a Byzantine one may change.
     pub(super) fn send_from(&mut self, id: ReplicaId, to: To, message: &Message) {
-        let now = self.clock(id);
+        let (now, organisation) = (self.clock(id), self.organisation.as_ref());
+        if matches!(to, To::One(to) if organisation.is_some_and(|it| it.refuses(to, message))) {
+            return;
+        }
         match self.liars.get_mut(&id) {
             Some(liar) => {
-                let outgoing = liar.send(now, to, message);
+                let mut outgoing = liar.send(now, to, message);
+                if let Some(organisation) = &mut self.organisation {
+                    outgoing =
+                        outgoing.into_iter().flat_map(|it| organisation.tamper(it)).collect();
+                }
                 self.transmit(id, outgoing);
             }
             None => self.send(Principal::Replica(id), to, message),
@@ -143,7 +150,9 @@ impl<W: Workload> World<W> {
         let from = Principal::Replica(id);
         for Outgoing { to, delay_nanos, payload } in outgoing {
             if let Payload::Message(Message::Data(Data::Request(request))) = &payload
-                && request.client == self.node(id).name().as_client()
+                && (request.client == self.node(id).name().as_client()
+                    || self.organisation.is_some()
+                        && self.is_rogue(Principal::Client(request.client)))
             {
                 self.history.issued(request.digest(&self.cluster.id), request);
             }

@@ -27,6 +27,7 @@ impl<W: Workload> World<W> {
             return Err(format!("I4: {opened} sessions were opened, {submitted} were requested"));
         }
         self.judge_sessions(order)?;
+        self.judge_revocation(order)?;
         self.machines().try_for_each(|id| self.judge_rejects(id))?;
         self.workload.judge(order, witness.tree())?;
         if witness.tree().digest_from_scratch() != replay.tree().digest_from_scratch() {

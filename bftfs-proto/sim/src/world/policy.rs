@@ -43,7 +43,8 @@ impl<W: Workload> World<W> {
         let (outputs, me) = (replica.tick(now), replica.own_client());
         self.after(TICK_NANOS, Event::Policy(id, life));
         let others = self.cluster.ids().filter(|other| *other != self.node(id).name());
-        let round_trips = others.map(|other| (other, 2 * self.plan.delay)).collect();
+        let trip = 2 * self.plan.delay + self.sites.as_ref().map_or(0, |sites| sites.trip_nanos);
+        let round_trips = others.map(|other| (other, trip)).collect();
         self.input(id, Input::RoundTrips(round_trips))?;
         for output in outputs {
             match output {

@@ -13,7 +13,7 @@ use bftfs_proto::config::{
 use bftfs_proto::types::ClientId;
 use fastrand::Rng;
 
-use crate::cast::{Choices, STALLING};
+use crate::cast::{Choices, Company, STALLING};
 use crate::clock::{MILLI, SimClock};
 use crate::faults::FaultPlan;
 use crate::handles::{Command, MountPlan, Programs, SESSION_NANOS, Schedule};
@@ -40,11 +40,17 @@ const SHORT_ATTACK_NANOS: u64 = 60_000 * MILLI;
 /// The longest delay of a message on a timely network, beside half of the typical one.
 const TIMELY_DELAY_NANOS: u64 = 5 * MILLI;
 /// Clocks that begin with this error drift no further apart in a long run than replicas tolerate.
-const TIMED_SKEW_NANOS: u64 = 250 * MILLI;
+pub(super) const TIMED_SKEW_NANOS: u64 = 250 * MILLI;
 
 /// Gives sessions and leases the times of the product.
 fn real_times(cluster: &mut Cluster) {
     (cluster.session_nanos, cluster.lease_nanos) = (config::SESSION_NANOS, LEASE_NANOS);
+}
+
+/// The same, and its sizes.
+pub(super) fn as_product(cluster: &mut Cluster) {
+    real_times(cluster);
+    (cluster.batch_bytes, cluster.bulk_bytes) = (BATCH_BYTES_MAX, BULK_BYTES);
 }
 
 fn short_sessions(cluster: &mut Cluster) {
@@ -76,13 +82,17 @@ impl World<DiariesLoad> {
     /// Creates the world of `seed` for the workload `timed`.
     #[must_use]
     pub fn timed(seed: u64, choices: &Choices) -> Self {
+        let company = Company::of(seed, choices);
+        if company != Company::Liar {
+            return Self::on_sites(seed, choices, company);
+        }
         let mut rng = Rng::with_seed(seed);
         let any = Role::ALL[rng.usize(..Role::ALL.len())];
         let drawn = if rng.bool() { Role::Staller } else { any };
         let role = choices.role.unwrap_or(drawn);
         let is_long = STALLING.contains(&role);
         let attack_nanos = if is_long { LONG_ATTACK_NANOS } else { SHORT_ATTACK_NANOS };
-        let schedule = Schedule { calm_at: FAULTS_NANOS, attack_nanos };
+        let schedule = Schedule::after_faults(FAULTS_NANOS, attack_nanos);
         let programs = Programs::timed(rng.fork(), schedule, choices.events);
         let rough = FaultPlan::of(&mut rng, choices.replicas.or(Some(4)));
         let plan = FaultPlan {
@@ -93,17 +103,27 @@ impl World<DiariesLoad> {
             ..rough
         };
         let choices = Choices { role: Some(role), ..*choices };
-        Self::with_programs((seed, &mut rng), &choices, &plan, programs, |cluster| {
-            real_times(cluster);
-            (cluster.batch_bytes, cluster.bulk_bytes) = (BATCH_BYTES_MAX, BULK_BYTES);
-        })
+        Self::with_programs((seed, &mut rng), &choices, &plan, programs, as_product)
     }
 
     fn with_programs(
+        seeded: (u64, &mut Rng),
+        choices: &Choices,
+        plan: &FaultPlan,
+        programs: Programs,
+        tune: fn(&mut Cluster),
+    ) -> Self {
+        let service = FileSystem::new(1 << 40, 1 << 30);
+        Self::with_service(seeded, choices, plan, programs, (service, 0), tune)
+    }
+
+    /// The cluster file has the keys of so many `rogues`, for which the caller acts.
+    pub(super) fn with_service(
         (seed, rng): (u64, &mut Rng),
         choices: &Choices,
         plan: &FaultPlan,
         programs: Programs,
+        (service, rogues): (FileSystem, u32),
         tune: fn(&mut Cluster),
     ) -> Self {
         let mounts = programs.mounts();
@@ -114,11 +134,12 @@ impl World<DiariesLoad> {
             work_takes_time: false,
             ..*plan
         };
-        let choices = Choices { rogues: Some(0), faulty: Some(0), ..*choices };
-        let workload = DiariesLoad::on(FileSystem::new(1 << 40, 1 << 30), false);
+        let choices = Choices { rogues: Some(rogues), faulty: Some(0), ..*choices };
+        let workload = DiariesLoad::on(service, false);
         let mut world = Self::without_mounts((seed, rng), &choices, plan, workload, tune);
-        (0..).zip(mounts).for_each(|(id, plan)| world.mount_as(Mount(id), plan, rng.u64(..)));
-        Self { programs: Some(programs), ..world }
+        let early = mounts.into_iter().take(programs.late_mount.unwrap_or(usize::MAX));
+        (0..).zip(early).for_each(|(id, plan)| world.mount_as(Mount(id), plan, rng.u64(..)));
+        Self { programs: Some(programs), rogues: Vec::new(), ..world }
     }
 }
 
@@ -184,6 +205,11 @@ impl<W: Workload> World<W> {
             }
             Command::Drained(question) => {
                 self.step_files(id, |files, now, of| files.drained(now.mono, question, of))
+            }
+            Command::Mount => {
+                let plan = self.programs.as_ref().map(|all| all.mounts()[id.0 as usize]);
+                plan.into_iter().for_each(|plan| self.mount_as(id, plan, self.now));
+                None
             }
             Command::Reconnect => {
                 let mut replicas = self.cluster.ids();

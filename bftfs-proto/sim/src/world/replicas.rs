@@ -147,6 +147,7 @@ impl<W: Workload> World<W> {
                 let (now, name) = (self.clock(replica), self.node(replica).name());
                 let hearer = self.rogues.iter_mut().find(|r| Principal::Client(r.id()) == to);
                 hearer.into_iter().for_each(|rogue| rogue.receive(now, name, message.clone()));
+                self.organisation.iter_mut().for_each(|it| it.receive(name, to, &message));
                 Ok(())
             }
             (Principal::Replica(replica), Principal::Client(address)) => {
@@ -297,6 +298,7 @@ impl<W: Workload> World<W> {
         if !replica.is_recovering() {
             self.history.progress(id, view, replica.stable())?;
         }
+        self.judge_view_on_sites(id, view)?;
         if view > View(0) && self.is_undisturbed() {
             let excused = self.views_for_former_keys() + self.views_for_late_requests();
             // Such a view change may bring a Byzantine primary.

@@ -219,6 +219,8 @@ impl<W: Workload> World<W> {
             addresses: BTreeMap::new(),
             doomed: BTreeSet::new(),
             uplinks: Uplinks::new(seed, if is_far { plan.clients * plan.mounts } else { 0 }),
+            sites: None,
+            organisation: None,
             workload,
             programs: None,
             programs_due: 0,

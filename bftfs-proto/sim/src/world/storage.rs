@@ -89,13 +89,14 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// A checkpoint is stored. Three of four machines have slow storage.
+    /// A checkpoint is stored. Three of four machines have slow storage, except on sites.
     pub(super) fn chill(&mut self, id: ReplicaId) {
         let node = &self.nodes[id.0 as usize];
         let has_bucket = self.dice.at(Concern::Storage(id), 1).u8(0..4) > 0;
         let tree = node.replica().map(Replica::tree);
         let is_paged = tree.is_some_and(|tree| tree.is_paged() && tree.memory() > PAGES_BYTES);
-        if has_bucket && !node.replica().is_some_and(Replica::awaits_block) {
+        if has_bucket && self.sites.is_none() && !node.replica().is_some_and(Replica::awaits_block)
+        {
             node.disk().chill(self.dice.of(Concern::Storage(id)));
         }
         if is_paged {
