@@ -4,21 +4,23 @@
 //! they do is in `tactics`.
 
 mod accomplice;
+mod offers;
 mod tactics;
 
 use bftfs_adversary::{Outgoing, Payload};
 use bftfs_fs::{Ino, Operation};
 use bftfs_proto::Digest;
 use bftfs_proto::auth::Signer;
-use bftfs_proto::config::RESULT_INLINE_BYTES_MAX;
-use bftfs_proto::message::{Answer, Data, Message, PrePrepare, Request};
+use bftfs_proto::config::{BATCH_REQUESTS_MAX, RESULT_INLINE_BYTES_MAX};
+use bftfs_proto::message::{Answer, Data, Message, OfferedRequest, PrePrepare, Request};
 use bftfs_proto::types::{ClientId, Principal, ReplicaId, View};
 use fastrand::Rng;
 
 use crate::clock::MILLI;
 
-use accomplice::Accomplice;
 pub(crate) use accomplice::is_signed_after_revocation;
+use accomplice::{Accomplice, all};
+use offers::OfferLies;
 pub(crate) use tactics::Tactic;
 
 /// The pause between two ticks, in nanoseconds.
@@ -71,6 +73,11 @@ pub(crate) struct Organisation {
     pub(crate) replica: ReplicaId,
     clients: Vec<Accomplice>,
     rng: Rng,
+    lies: OfferLies,
+    /// The offers and announcements that it has heard since the last tick.
+    heard: Vec<OfferedRequest>,
+    /// The primary at the last tick.
+    primary: ReplicaId,
     revoked_ticks: u64,
     /// A request of a revoked client for the next proposal, and the proposal that has it.
     smuggled: Option<(Request, Option<PrePrepare>)>,
@@ -88,7 +95,18 @@ impl Organisation {
         let new = |client| Accomplice::new(rng.fork(), cluster, replica, client);
         let mut clients: Vec<Accomplice> = clients.map(new).collect();
         clients.iter_mut().take(1).for_each(|first| first.locks = true);
-        Self { replica, clients, rng, revoked_ticks: 0, smuggled: None, cluster }
+        let (lies, heard, primary) = (OfferLies::draw(&mut rng), Vec::new(), ReplicaId(0));
+        Self {
+            replica,
+            clients,
+            rng,
+            lies,
+            heard,
+            primary,
+            revoked_ticks: 0,
+            smuggled: None,
+            cluster,
+        }
     }
 
     pub(crate) fn clients(&self) -> impl Iterator<Item = ClientId> {
@@ -98,7 +116,7 @@ impl Organisation {
     /// Describes its tactics.
     pub(crate) fn moves(&self) -> String {
         let all: Vec<_> = self.clients.iter().map(|it| (it.id, &it.tactics)).collect();
-        format!("faulty clients: {all:?}")
+        format!("faulty clients: {all:?}, {:?}", self.lies)
     }
 
     /// Whether one of its clients leaves this message unread, so that it is never sent.
@@ -113,6 +131,13 @@ impl Organisation {
         hearers.for_each(|client| client.receive(from, message));
     }
 
+    /// Its replica gets a message.
+    pub(crate) fn overhear(&mut self, message: &Message) {
+        if let Message::Offers(offers) = message {
+            self.heard.extend(offers);
+        }
+    }
+
     /// Returns what it sends now. Call it every [`TICK_NANOS`].
     pub(crate) fn tick(&mut self, outlook: &Outlook) -> Vec<Post> {
         if outlook.act == Act::Revoked {
@@ -120,7 +145,19 @@ impl Organisation {
         } else {
             self.clients.iter_mut().for_each(|client| client.tick(outlook));
         }
-        self.clients.iter_mut().flat_map(|client| client.posts.drain(..)).collect()
+        self.primary = outlook.primary;
+        let mut posts: Vec<Post> =
+            self.clients.iter_mut().flat_map(|it| it.posts.drain(..)).collect();
+        let heard = std::mem::take(&mut self.heard);
+        if self.lies.echoes && outlook.act > Act::Preparing {
+            let mut to = all();
+            to.retain(|id| self.lies.reaches(Principal::Replica(*id), outlook.primary));
+            let echo = |offers: &[_]| {
+                (Principal::Replica(self.replica), to.clone(), Message::Offers(offers.to_vec()))
+            };
+            posts.extend(heard.chunks(BATCH_REQUESTS_MAX).map(echo));
+        }
+        posts
     }
 
     /// The replica forwards new requests of its revoked clients, or proposes them itself.
@@ -158,6 +195,11 @@ impl Organisation {
             let body = Message::Data(Data::Request(request.clone()));
             return [Message::PrePrepare(proposal), body].map(with).into();
         }
-        vec![outgoing]
+        let is_offer = matches!(outgoing.payload, Payload::Message(Message::Offers(_)));
+        if is_offer && !self.lies.reaches(outgoing.to, self.primary) {
+            Vec::new()
+        } else {
+            vec![outgoing]
+        }
     }
 }

@@ -6,7 +6,7 @@ use bftfs_fs::{Call, Credentials, Ino, Lock, LockClass, LockKind, Operation};
 use bftfs_proto::Digest;
 use bftfs_proto::auth::Signer;
 use bftfs_proto::config::{CLIENT_SESSIONS_MAX, SESSION_SLOTS};
-use bftfs_proto::message::{Answer, Body, Data, Message, Request, Tag};
+use bftfs_proto::message::{Answer, Body, Data, Message, OfferedRequest, Request, Tag};
 use bftfs_proto::types::{ClientId, Principal, ReplicaId, SessionId, SlotIndex, View};
 use bytes::Bytes;
 use fastrand::Rng;
@@ -184,6 +184,12 @@ impl Accomplice {
 
     pub(super) fn send(&mut self, to: Vec<ReplicaId>, request: Request) {
         self.say(to, Message::Request(request));
+    }
+
+    /// Tells all replicas that it begins to send them a large request.
+    pub(super) fn announce(&mut self, request: &Request) {
+        let (client, digest) = (self.id, request.digest(&self.cluster));
+        self.say(all(), Message::Offers(vec![OfferedRequest { client, digest, is_large: true }]));
     }
 
     /// Has its replica send a request.

@@ -173,6 +173,9 @@ impl Accomplice {
         let Some(request) = self.next(STRAY, self.write(outlook.targets.large, bytes)) else {
             return;
         };
+        if self.rng.bool() {
+            self.announce(&request);
+        }
         let count = self.rng.usize(1..=3);
         let few = self.rng.choose_multiple(all(), count);
         if self.rng.u8(..4) == 0 { self.forward(few, request) } else { self.send(few, request) }

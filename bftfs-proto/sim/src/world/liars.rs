@@ -124,6 +124,9 @@ impl<W: Workload> World<W> {
     /// Whether the inner replica of a Byzantine one receives `message`.
     pub(super) fn receives(&mut self, id: ReplicaId, from: Principal, message: &Message) -> bool {
         let now = self.clock(id);
+        if let Some(organisation) = self.organisation.as_mut().filter(|it| it.replica == id) {
+            organisation.overhear(message);
+        }
         self.liars.get_mut(&id).is_none_or(|liar| liar.receive(now, from, message))
     }
 
