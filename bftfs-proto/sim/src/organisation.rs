@@ -148,7 +148,8 @@ impl Organisation {
         self.primary = outlook.primary;
         let mut posts: Vec<Post> =
             self.clients.iter_mut().flat_map(|it| it.posts.drain(..)).collect();
-        let heard = std::mem::take(&mut self.heard);
+        let mut heard = std::mem::take(&mut self.heard);
+        heard.retain(|offer| self.may_offer(offer));
         if self.lies.echoes && outlook.act > Act::Preparing {
             let mut to = all();
             to.retain(|id| self.lies.reaches(Principal::Replica(*id), outlook.primary));
@@ -184,7 +185,7 @@ impl Organisation {
     }
 
     /// Returns what its replica sends in place of what its role would.
-    pub(crate) fn tamper(&mut self, outgoing: Outgoing) -> Vec<Outgoing> {
+    pub(crate) fn tamper(&mut self, mut outgoing: Outgoing) -> Vec<Outgoing> {
         let with = |message| Outgoing { payload: Payload::Message(message), ..outgoing };
         if let Payload::Message(Message::PrePrepare(proposal)) = &outgoing.payload
             && let Some((request, sent)) = &mut self.smuggled
@@ -195,11 +196,17 @@ impl Organisation {
             let body = Message::Data(Data::Request(request.clone()));
             return [Message::PrePrepare(proposal), body].map(with).into();
         }
-        let is_offer = matches!(outgoing.payload, Payload::Message(Message::Offers(_)));
-        if is_offer && !self.lies.reaches(outgoing.to, self.primary) {
-            Vec::new()
-        } else {
-            vec![outgoing]
+        if let Payload::Message(Message::Offers(offers)) = &mut outgoing.payload {
+            offers.retain(|offer| self.may_offer(offer));
+            if !self.lies.reaches(outgoing.to, self.primary) {
+                return Vec::new();
+            }
         }
+        vec![outgoing]
+    }
+
+    fn may_offer(&self, offer: &OfferedRequest) -> bool {
+        let hides = |it: &Accomplice| it.tactics.contains(&Tactic::AnnounceEarly);
+        !self.clients.iter().any(|it| it.id == offer.client && hides(it))
     }
 }

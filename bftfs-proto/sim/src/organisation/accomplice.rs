@@ -17,8 +17,10 @@ use super::{Act, Outlook, Post, SECOND, Tactic};
 
 /// The sessions that a client opens at least. The first has the lock.
 const SESSIONS: usize = 4;
-/// Requests in turn use the slots below this one, one after the other. The others use this one.
+/// Most requests use the slots below this one, one after the other. Junk uses this one.
 const JUNK_SLOT: u16 = SESSION_SLOTS - 2;
+/// The slot of [`Tactic::OutOfTurn`].
+const TURN_SLOT: SlotIndex = SlotIndex(JUNK_SLOT + 1);
 /// The user of all calls that are signed after the revocation.
 const LATE_UID: u32 = 4242;
 
@@ -51,6 +53,10 @@ pub(super) struct Accomplice {
     pub(super) hidden: (Option<View>, VecDeque<Request>),
     /// A large request that it repeats.
     pub(super) repeated: Option<Request>,
+    /// Large requests that it has only announced.
+    pub(super) announced: VecDeque<Request>,
+    /// The highest number in the slot of [`Tactic::OutOfTurn`] that has a result.
+    pub(super) answered_turn: u64,
     signer: Signer,
     cluster: Digest,
     /// With the number of requests in turn of each.
@@ -81,6 +87,8 @@ impl Accomplice {
             grievance: None,
             hidden: (None, VecDeque::new()),
             repeated: None,
+            announced: VecDeque::new(),
+            answered_turn: 0,
             signer,
             cluster,
             sessions: Vec::new(),
@@ -97,6 +105,11 @@ impl Accomplice {
             && self.sessions.iter().all(|(known, _)| *known != session)
         {
             self.sessions.push((session, 0));
+        } else if let Message::Reply(reply) = message
+            && let (Tag::Ordered(_, TURN_SLOT, number), Some(Answer::Result(_))) =
+                (reply.tag, &reply.answer)
+        {
+            self.answered_turn = self.answered_turn.max(number);
         }
     }
 
@@ -164,6 +177,11 @@ impl Accomplice {
         Some(self.sign(Body::Operation(session, SlotIndex(slot), number, self.encode(operation))))
     }
 
+    /// The request with this number in the slot of [`Tactic::OutOfTurn`].
+    pub(super) fn in_turn_slot(&self, number: u64) -> Request {
+        self.sign(Body::Operation(self.session(0), TURN_SLOT, number, self.encode(Operation::Null)))
+    }
+
     /// A request out of turn, which no backup expects to be ordered.
     pub(super) fn junk(&mut self, bytes: usize) -> Request {
         let (number, operation) = (self.number(), vec![0; bytes].into());
@@ -186,10 +204,10 @@ impl Accomplice {
         self.say(to, Message::Request(request));
     }
 
-    /// Tells all replicas that it begins to send them a large request.
-    pub(super) fn announce(&mut self, request: &Request) {
+    /// Tells replicas that it begins to send them a large request.
+    pub(super) fn announce(&mut self, to: Vec<ReplicaId>, request: &Request) {
         let (client, digest) = (self.id, request.digest(&self.cluster));
-        self.say(all(), Message::Offers(vec![OfferedRequest { client, digest, is_large: true }]));
+        self.say(to, Message::Offers(vec![OfferedRequest { client, digest, is_large: true }]));
     }
 
     /// Has its replica send a request.

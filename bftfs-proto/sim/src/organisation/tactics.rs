@@ -4,7 +4,7 @@ use bftfs_fs::{Operation, Touch};
 use bftfs_proto::auth::Signature;
 use bftfs_proto::config::{BULK_BYTES, CLIENT_SESSIONS_MAX};
 use bftfs_proto::message::{Complaint, Lease, Message, Read, Request};
-use bftfs_proto::types::{Mono, ReplicaId};
+use bftfs_proto::types::{Mono, Principal, ReplicaId};
 use fastrand::Rng;
 
 use super::accomplice::{Accomplice, all};
@@ -18,6 +18,11 @@ const STRAY: usize = 3;
 const DRIPPED_REQUESTS: usize = 42;
 /// Reads of a mebibyte that fill the room for withheld replies.
 const FILLING_READS: usize = 64;
+
+/// Requests that are sent ahead of their turn at once.
+const AHEAD_REQUESTS: u64 = 3;
+/// Requests that are announced and not sent yet. One is announced each second.
+const ANNOUNCED_REQUESTS: usize = 2;
 
 /// One way to attack.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,12 +41,15 @@ pub(crate) enum Tactic {
     ManySessions,
     /// Says that it lacks the replies to a request.
     Complain,
-    /// Keeps its requests from the primary, so that they are late under each.
-    BackupsAlone,
+    /// Sends the backups requests ahead of their turn, so that they are late under each primary.
+    OutOfTurn,
+    /// Announces large requests to the primary alone and early, so that it is more patient than the
+    /// backups. Its own replica never offers them.
+    AnnounceEarly,
 }
 
 impl Tactic {
-    const ALL: [Self; 8] = [
+    const ALL: [Self; 9] = [
         Self::OverlapRecalls,
         Self::FillWithheld,
         Self::Drip,
@@ -49,7 +57,8 @@ impl Tactic {
         Self::LargeToFew,
         Self::ManySessions,
         Self::Complain,
-        Self::BackupsAlone,
+        Self::OutOfTurn,
+        Self::AnnounceEarly,
     ];
 
     /// One to three tactics.
@@ -64,7 +73,7 @@ impl Tactic {
 
     /// Whether it aims at the view timeout, which takes a minute to rise.
     pub(crate) fn raises_timeout(self) -> bool {
-        matches!(self, Self::Complain | Self::BackupsAlone)
+        matches!(self, Self::Complain | Self::OutOfTurn | Self::AnnounceEarly)
     }
 }
 
@@ -94,16 +103,15 @@ impl Accomplice {
                 }
             }
             Tactic::Complain if self.every(SECOND / 2) => self.complain(outlook),
-            Tactic::BackupsAlone if self.every(SECOND / 2) => {
-                let request = self.next(STRAY, Operation::Null);
-                request.into_iter().for_each(|request| self.send(backups(outlook), request));
-            }
+            Tactic::OutOfTurn if self.every(SECOND) => self.send_out_of_turn(outlook),
+            Tactic::AnnounceEarly if self.every(SECOND) => self.announce_early(outlook),
             Tactic::Drip
             | Tactic::PrimaryAlone
             | Tactic::LargeToFew
             | Tactic::ManySessions
             | Tactic::Complain
-            | Tactic::BackupsAlone => {}
+            | Tactic::OutOfTurn
+            | Tactic::AnnounceEarly => {}
         }
     }
 
@@ -174,11 +182,32 @@ impl Accomplice {
             return;
         };
         if self.rng.bool() {
-            self.announce(&request);
+            self.announce(all(), &request);
         }
         let count = self.rng.usize(1..=3);
         let few = self.rng.choose_multiple(all(), count);
         if self.rng.u8(..4) == 0 { self.forward(few, request) } else { self.send(few, request) }
+    }
+
+    /// Each request is forwarded only when the one before it is executed.
+    fn send_out_of_turn(&mut self, outlook: &Outlook) {
+        for number in self.answered_turn + 1..=self.answered_turn + AHEAD_REQUESTS {
+            self.send(backups(outlook), self.in_turn_slot(number));
+        }
+    }
+
+    fn announce_early(&mut self, outlook: &Outlook) {
+        if let Some(request) = self.next(STRAY, self.write(outlook.targets.large, BULK_BYTES)) {
+            self.announce(vec![outlook.primary], &request);
+            self.announced.push_back(request);
+        }
+        if self.announced.len() > ANNOUNCED_REQUESTS
+            && let Some(request) = self.announced.pop_front()
+        {
+            self.send(all(), request);
+        }
+        // The primary waits only for a replica that makes offers at all.
+        self.posts.push((Principal::Replica(self.replica), all(), Message::Offers(Vec::new())));
     }
 
     /// Has one request ordered in each view, and complains of it from then on.
