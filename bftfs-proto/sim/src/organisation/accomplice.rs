@@ -116,11 +116,11 @@ impl Accomplice {
     pub(super) fn tick(&mut self, outlook: &Outlook) {
         self.ticks += 1;
         let many = self.tactics.contains(&Tactic::ManySessions);
-        if self.sessions.len() < if many { CLIENT_SESSIONS_MAX } else { SESSIONS } {
-            if self.every(SECOND / 4) {
-                self.open();
-            }
-        } else if std::mem::take(&mut self.locks) {
+        let wanted = if many { CLIENT_SESSIONS_MAX } else { SESSIONS };
+        if self.sessions.len() < wanted && self.every(SECOND / 4) {
+            self.open();
+        }
+        if !self.sessions.is_empty() && std::mem::take(&mut self.locks) {
             let (ino, class, end) = (outlook.targets.locked, LockClass::Flock, i64::MAX as u64);
             let lock = Lock { start: 0, end, kind: LockKind::Write, owner: 1, pid: 1 };
             self.order(0, Operation::SetLockOf { ino, lock, wait: false, class });
@@ -207,7 +207,7 @@ impl Accomplice {
     /// Tells replicas that it begins to send them a large request.
     pub(super) fn announce(&mut self, to: Vec<ReplicaId>, request: &Request) {
         let (client, digest) = (self.id, request.digest(&self.cluster));
-        self.say(to, Message::Offers(vec![OfferedRequest { client, digest, is_large: true }]));
+        self.say(to, Message::Offers(vec![OfferedRequest { client, digest, bytes: 1 << 20 }]));
     }
 
     /// Has its replica send a request.

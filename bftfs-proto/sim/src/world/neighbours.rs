@@ -44,7 +44,9 @@ const ROLES: [Role; 12] = {
 };
 /// The clients of the organisation.
 const CLIENTS_MAX: u32 = 3;
-/// In some runs they try for so long to raise the view timeout, before all else.
+/// One attack of so many is long.
+const LONG_RUNS: u8 = 3;
+/// In those, they try for so long to raise the view timeout, before all else.
 const RAISING_NANOS: u64 = 70_000 * MILLI;
 /// They send no further large request while so many bytes wait for their uplink.
 const QUEUED_BYTES_MAX: usize = 1 << 20;
@@ -62,14 +64,20 @@ impl World<DiariesLoad> {
             Company::Organisation => (rng.usize(0..=2), rng.u32(1..=CLIENTS_MAX)),
             Company::Liar | Company::Copies => (rng.usize(1..=6).min(SITES as usize), 0),
         };
-        let tactics: Vec<Vec<Tactic>> = (0..rogues).map(|_| Tactic::draw(&mut rng)).collect();
+        let mut tactics: Vec<Vec<Tactic>> = (0..rogues).map(|_| Tactic::draw(&mut rng)).collect();
+        // A long attack has the strongest tactic for the view timeout, and often a replica that
+        // costs all of it.
+        let is_long = is_attacked && rng.u8(..LONG_RUNS) == 0;
+        if is_long && !tactics.concat().contains(&Tactic::AnnounceEarly) {
+            tactics[0].push(Tactic::AnnounceEarly);
+        }
+        let role = if is_long && rng.bool() { Some(Role::Silent) } else { rng.choice(ROLES) };
         let mut neighbours = Neighbours { copiers, faulty: Vec::new() };
         let clients = client_of(neighbours.administrator()).0;
         for id in clients + 1..=clients + rogues {
             neighbours.faulty.push((ClientId(id), rng.bool().then(|| signer(1, id).public())));
         }
-        let raises = tactics.iter().flatten().any(|tactic| tactic.raises_timeout());
-        let attack_nanos = ASSAULT_NANOS + if raises && rng.bool() { RAISING_NANOS } else { 0 };
+        let attack_nanos = ASSAULT_NANOS + if is_long { RAISING_NANOS } else { 0 };
         let schedule = Schedule::without_faults(attack_nanos);
         let programs = Programs::on_sites(rng.fork(), schedule, neighbours.clone(), choices.events);
         let drawn = FaultPlan::of(&mut rng, Some(SITES as usize)).calm();
@@ -78,7 +86,7 @@ impl World<DiariesLoad> {
             skew: drawn.skew.min(TIMED_SKEW_NANOS),
             ..drawn
         };
-        let role = choices.role.or(rng.choice(ROLES)).filter(|_| is_attacked);
+        let role = choices.role.or(role).filter(|_| is_attacked);
         let choices = Choices { role, liars: Some(is_attacked.into()), ..*choices };
         let administrators = neighbours.administrators().map(client_of).into();
         let service = FileSystem { administrators, ..FileSystem::new(1 << 40, 1 << 30) };
