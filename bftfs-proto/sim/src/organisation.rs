@@ -11,7 +11,7 @@ use bftfs_adversary::{Outgoing, Payload};
 use bftfs_fs::{Ino, Operation};
 use bftfs_proto::Digest;
 use bftfs_proto::auth::Signer;
-use bftfs_proto::config::{BATCH_REQUESTS_MAX, RESULT_INLINE_BYTES_MAX};
+use bftfs_proto::config::{BATCH_REQUESTS_MAX, RESULT_INLINE_BYTES_MAX, VIEW_TIMEOUT_NANOS_MAX};
 use bftfs_proto::message::{Answer, Data, Message, OfferedRequest, PrePrepare, Request};
 use bftfs_proto::types::{ClientId, Principal, ReplicaId, View};
 use fastrand::Rng;
@@ -27,6 +27,8 @@ pub(crate) use tactics::Tactic;
 pub(crate) const TICK_NANOS: u64 = 50 * MILLI;
 /// The ticks of a second.
 const SECOND: u64 = 1000 * MILLI / TICK_NANOS;
+/// What is just in time comes so long before the timeout, in nanoseconds.
+const MARGIN_NANOS: u64 = 200 * MILLI;
 /// After the revocation, the replica forwards large requests for so many ticks.
 const FLOOD_TICKS: u64 = 8 * SECOND;
 
@@ -71,6 +73,8 @@ pub(crate) type Post = (Principal, Vec<ReplicaId>, Message);
 #[derive(Debug)]
 pub(crate) struct Organisation {
     pub(crate) replica: ReplicaId,
+    /// Whether that begins its views just in time, and then proposes nothing.
+    pub(crate) stalls: bool,
     clients: Vec<Accomplice>,
     rng: Rng,
     lies: OfferLies,
@@ -98,6 +102,7 @@ impl Organisation {
         let (lies, heard, primary) = (OfferLies::draw(&mut rng), Vec::new(), ReplicaId(0));
         Self {
             replica,
+            stalls: false,
             clients,
             rng,
             lies,
@@ -116,7 +121,7 @@ impl Organisation {
     /// Describes its tactics.
     pub(crate) fn moves(&self) -> String {
         let all: Vec<_> = self.clients.iter().map(|it| (it.id, &it.tactics)).collect();
-        format!("faulty clients: {all:?}, {:?}", self.lies)
+        format!("faulty clients: {all:?}, {:?}, stalls: {}", self.lies, self.stalls)
     }
 
     /// Whether one of its clients leaves this message unread, so that it is never sent.
@@ -184,8 +189,15 @@ impl Organisation {
         }
     }
 
-    /// Returns what its replica sends in place of what its role would.
-    pub(crate) fn tamper(&mut self, mut outgoing: Outgoing) -> Vec<Outgoing> {
+    /// Returns what its replica sends in place of what its role would. A NEW-VIEW comes with the
+    /// view timeout, in nanoseconds.
+    pub(crate) fn tamper(&mut self, mut outgoing: Outgoing, timeout: u64) -> Vec<Outgoing> {
+        if self.stalls && matches!(outgoing.payload, Payload::Message(Message::PrePrepare(_))) {
+            return Vec::new();
+        } else if self.stalls {
+            let allowed = (2 * timeout).min(VIEW_TIMEOUT_NANOS_MAX);
+            outgoing.delay_nanos += allowed.saturating_sub(MARGIN_NANOS);
+        }
         let with = |message| Outgoing { payload: Payload::Message(message), ..outgoing };
         if let Payload::Message(Message::PrePrepare(proposal)) = &outgoing.payload
             && let Some((request, sent)) = &mut self.smuggled

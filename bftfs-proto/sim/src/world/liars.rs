@@ -139,9 +139,13 @@ impl<W: Workload> World<W> {
         match self.liars.get_mut(&id) {
             Some(liar) => {
                 let mut outgoing = liar.send(now, to, message);
+                let begins = self.organisation.is_some() && matches!(message, Message::NewView(_));
+                let timeout = if begins { self.shortest_timeout() } else { 0 };
                 if let Some(organisation) = &mut self.organisation {
-                    outgoing =
-                        outgoing.into_iter().flat_map(|it| organisation.tamper(it)).collect();
+                    outgoing = outgoing
+                        .into_iter()
+                        .flat_map(|it| organisation.tamper(it, timeout))
+                        .collect();
                 }
                 self.transmit(id, outgoing);
             }

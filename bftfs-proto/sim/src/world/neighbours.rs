@@ -71,7 +71,8 @@ impl World<DiariesLoad> {
         if is_long && !tactics.concat().contains(&Tactic::AnnounceEarly) {
             tactics[0].push(Tactic::AnnounceEarly);
         }
-        let role = if is_long && rng.bool() { Some(Role::Silent) } else { rng.choice(ROLES) };
+        let stalls = is_long && rng.bool();
+        let role = if stalls { Some(Role::Linger) } else { rng.choice(ROLES) };
         let mut neighbours = Neighbours { copiers, faulty: Vec::new() };
         let clients = client_of(neighbours.administrator()).0;
         for id in clients + 1..=clients + rogues {
@@ -108,7 +109,8 @@ impl World<DiariesLoad> {
         let faulty = neighbours.faulty.iter().zip(tactics);
         let faulty = faulty.map(|((id, _), tactics)| (*id, signer(1, id.0), tactics));
         world.organisation = liar.map(|id| Organisation::new(rng, world.cluster.id, id, faulty));
-        if is_attacked {
+        if let Some(organisation) = &mut world.organisation {
+            organisation.stalls = stalls;
             world.after(TICK_NANOS, Event::Organisation);
         }
         Self { rough: false, ..world }
@@ -156,6 +158,12 @@ impl<W: Workload> World<W> {
                 self.send(from, To::One(Principal::Replica(to)), &message);
             }
         }
+    }
+
+    /// The shortest view timeout of a correct replica, in nanoseconds.
+    pub(super) fn shortest_timeout(&self) -> u64 {
+        let replicas = self.correct().filter_map(|id| self.node(id).replica());
+        replicas.map(|replica| replica.status().view_timeout_ms * MILLI).min().unwrap_or(0)
     }
 
     fn outlook(&self) -> Option<Outlook> {

@@ -36,6 +36,27 @@ fn ordinary_seeds_find_each_way_to_stall() {
     }
 }
 
+/// Each search begins where it last succeeded, which only saves time.
+#[cfg(feature = "faults")]
+#[test]
+fn seeds_on_sites_find_each_way_to_delay_other_clients() {
+    use bftfs_proto::replica::Fault;
+
+    let run = |seed, fault| Load::Timed.run(seed, &Choices { fault, ..Choices::default() });
+    for (fault, by, first) in [
+        (Fault::NoOffers, "I59", 2),
+        (Fault::SilenceAll, "I60", 28),
+        (Fault::SharedTimeout, "I60", 183),
+        (Fault::KeepRevoked, "I61", 28),
+    ] {
+        let finds =
+            |seed: &u64| run(*seed, Some(fault)).violation.is_some_and(|it| it.starts_with(by));
+        let found = (first..=300).chain(1..first).find(finds);
+        let seed = found.unwrap_or_else(|| panic!("{by} does not find {fault}"));
+        assert_eq!(run(seed, None).violation, None, "seed {seed} without a fault");
+    }
+}
+
 /// More liars than are tolerated leave no quorum.
 #[test]
 fn a_call_that_fails_is_noticed() {
