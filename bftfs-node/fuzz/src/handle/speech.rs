@@ -5,8 +5,8 @@ use bftfs_proto::Digest;
 use bftfs_proto::auth::Signature;
 use bftfs_proto::codec;
 use bftfs_proto::message::{
-    Batch, Body, Checkpoint, Complaint, Data, Decided, Fetch, Message, NewView, PrePrepare, Read,
-    Request, SlotStatus, StateRoot, Status, Tag, ViewChange, Vote,
+    Batch, Body, Checkpoint, Complaint, Data, Decided, Fetch, Message, NewView, OfferedRequest,
+    PrePrepare, Read, Request, SlotStatus, StateRoot, Status, Tag, ViewChange, Vote,
 };
 use bftfs_proto::replica::choose;
 use bftfs_proto::types::{ClientId, ReplicaId, Seq, SessionId, SlotIndex, View, Wall};
@@ -103,6 +103,18 @@ impl<S: HostedService + Clone> Cast<'_, S> {
         if pick.rarely(8) { request } else { request.sign(&id(), client_signer(client)) }
     }
 
+    /// Offers of some requests, now and then with a false size or client.
+    fn offers(&self, pick: &mut Pick<'_>) -> Message {
+        let count = 1 + pick.below(4);
+        let offer = |_| {
+            let request = self.request(pick, 1);
+            let client = if pick.rarely(8) { ClientId(pick.byte().into()) } else { request.client };
+            let bytes = if pick.flip() { u32::MAX } else { pick.byte().into() };
+            OfferedRequest { client, digest: request.digest(&id()), bytes }
+        };
+        Message::Offers((0..count).map(offer).collect())
+    }
+
     /// A message of a client.
     pub(super) fn client_message(&self, pick: &mut Pick<'_>, from: u32) -> Message {
         let (session, number) = (SessionId(pick.below(4)), pick.number(4));
@@ -120,9 +132,10 @@ impl<S: HostedService + Clone> Cast<'_, S> {
                     _ => Tag::Read(session, number),
                 };
                 let digest = self.request(pick, from).digest(&id());
-                match pick.byte() % 3 {
+                match pick.byte() % 4 {
                     0 => Message::Ask(tag),
                     1 => Message::Offer(tag, digest),
+                    2 => self.offers(pick),
                     _ => {
                         let missing = vec![ReplicaId(u32::from(pick.byte() % 6))];
                         Message::Complaint(Complaint { tag, waited_nanos: pick.number(4), missing })
@@ -177,6 +190,7 @@ impl<S: HostedService + Clone> Cast<'_, S> {
                 let data = self.data_for(pick, &what);
                 Message::Data(data.unwrap_or(Data::Batch(Batch::null())))
             }
+            _ if pick.flip() => self.offers(pick),
             _ => codec::decode(&pick.bytes(64)).unwrap_or(Message::Fetch(Vec::new())),
         }
     }
