@@ -59,8 +59,8 @@ fn seeds_on_sites_find_each_way_to_delay_other_clients() {
 
 /// More liars than are tolerated leave no quorum.
 #[test]
-fn a_call_that_fails_is_noticed() {
+fn a_call_that_does_not_end_is_noticed() {
     let choices = Choices { role: Some(Role::Silent), liars: Some(2), ..Choices::default() };
     let found = Load::Timed.run(1, &choices).violation.unwrap_or_default();
-    assert!(found.starts_with("I13") || found.starts_with("I28"), "{found:.200}");
+    assert!(found.starts_with("I50"), "{found:.200}");
 }
