@@ -1,6 +1,7 @@
 //! The requests that a replica holds: from their arrival until the checkpoint after their execution
 //! is stable.
 
+mod turns;
 mod waits;
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -11,14 +12,15 @@ use bftfs_state::Digest;
 
 use crate::auth::Reject;
 use crate::config::{
-    BATCH_REQUESTS_MAX, BULK_BYTES, CLIENT_PENDING_BYTES_MAX, CLIENT_PENDING_REQUESTS_MAX,
-    REPLICA_PENDING_BYTES_MAX, REPLICA_PENDING_REQUESTS_MAX,
+    BULK_BYTES, CLIENT_PENDING_BYTES_MAX, CLIENT_PENDING_REQUESTS_MAX, REPLICA_PENDING_BYTES_MAX,
+    REPLICA_PENDING_REQUESTS_MAX,
 };
 use crate::message::{Batch, Request};
 use crate::types::{ClientId, Mono, Seq};
 
+use turns::Turns;
 pub(super) use waits::Wait;
-use waits::{Moment, Waits};
+use waits::{Moment, PIPELINE_BYTES, Waits};
 
 /// The progress of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,6 +52,8 @@ pub(super) struct HeldRequest {
     pub(super) signed: Signed,
     /// When it arrived, or got ready if that was later.
     since: Mono,
+    /// Orders the requests that got ready at the same time.
+    place: u64,
     /// When its wait began. None while it is not [ready](super::readiness).
     began: Option<Moment>,
     /// When this replica accepted it in the present view.
@@ -74,6 +78,7 @@ impl HeldRequest {
             request,
             signed,
             since: now,
+            place: 0,
             forwarded: None,
             began: None,
             accepted: None,
@@ -143,8 +148,9 @@ pub(super) struct Pool {
     /// primary.
     forwarded: BTreeSet<(Mono, Digest)>,
     queues: BTreeMap<ClientId, Queue>,
-    /// The client that was served last. The next batch begins with the client after it.
-    turn: ClientId,
+    turns: Turns,
+    /// The number of requests that have got ready.
+    places: u64,
     waits: Waits,
 }
 
@@ -209,9 +215,19 @@ impl Pool {
 
     /// Whether the client stays within its quota with this request.
     pub(super) fn has_room(&self, request: &Request) -> bool {
+        self.has_room_with(request, 0)
+    }
+
+    /// The same for a request that other replicas offer. It gets more room: a client may have
+    /// filled each pool with other requests, so that a quorum has none of them.
+    pub(super) fn has_room_for_offered(&self, request: &Request) -> bool {
+        self.has_room_with(request, PIPELINE_BYTES)
+    }
+
+    fn has_room_with(&self, request: &Request, spare: usize) -> bool {
         let queue = self.queues.get(&request.client);
         let (count, bytes) = queue.map_or((0, 0), |queue| (queue.count, queue.bytes));
-        is_within_quota(request.client, count + 1, bytes + request.bytes())
+        is_within_quota(request.client, count + 1, (bytes + request.bytes()).saturating_sub(spare))
     }
 
     /// Adds a request. `executed` is the last sequence number executed. If the request is already
@@ -259,6 +275,8 @@ impl Pool {
         let Some(body) = self.bodies.get_mut(digest).filter(|it| !it.is_ready()) else { return };
         self.pending.remove(&(mem::replace(&mut body.since, now), *digest));
         self.pending.insert((now, *digest));
+        self.places += 1;
+        body.place = self.places;
         self.waits.begin(body);
         self.queues.entry(body.request.client).or_default().waiting.push_back(*digest);
     }
@@ -357,7 +375,9 @@ impl Pool {
             queue.waiting.clear();
             (queue.forward_next, queue.forward_quota) = (0, 0);
         }
-        for (_, digest) in &self.pending {
+        let mut pending: Vec<_> = self.pending.iter().collect();
+        pending.sort_by_key(|(since, digest)| (*since, self.bodies.get(digest).map(|it| it.place)));
+        for (_, digest) in pending {
             let Some(body) = self.bodies.get_mut(digest).filter(|it| it.is_ready()) else {
                 continue;
             };
@@ -418,71 +438,6 @@ impl Pool {
 
     fn is_above_quota(&self, client: ClientId) -> bool {
         self.queues.get(&client).is_some_and(|it| !is_within_quota(client, it.count, it.bytes))
-    }
-
-    /// Takes the next batch: requests of `bytes_max` in total, or a single larger one. The clients
-    /// take turns. While several wait, each gets its share of the batch, at most a quarter.
-    ///
-    /// Calls `admit` once for each request before it is taken. The primary checks signatures there.
-    pub(super) fn next_batch(
-        &mut self,
-        bytes_max: usize,
-        mut admit: impl FnMut(&Digest, &HeldRequest) -> bool,
-    ) -> Vec<Digest> {
-        let mut batch = Vec::new();
-        let mut bytes = 0;
-        let clients = self.clients_in_turn();
-        let share = match clients.len() {
-            0 | 1 => BATCH_REQUESTS_MAX,
-            several => (BATCH_REQUESTS_MAX / several.max(4)).max(1),
-        };
-        for client in clients {
-            let mut taken = 0;
-            while taken < share && batch.len() < BATCH_REQUESTS_MAX {
-                let Some(digest) = self.peek(client) else { break };
-                let Some(body) = self.bodies.get(&digest) else { break };
-                if !batch.is_empty() && bytes + body.request.bytes() > bytes_max {
-                    return batch;
-                }
-                self.pop(client);
-                let Some(body) = self.bodies.get_mut(&digest) else { break };
-                if admit(&digest, body) {
-                    body.signed = Signed::Checked;
-                    bytes += body.request.bytes();
-                    batch.push(digest);
-                    taken += 1;
-                    self.turn = client;
-                } else {
-                    self.discard(&digest);
-                }
-            }
-        }
-        batch
-    }
-
-    fn clients_in_turn(&self) -> Vec<ClientId> {
-        let waiting = |id: &&ClientId| self.queues.get(*id).is_some_and(|q| q.count > 0);
-        let after = self.queues.keys().filter(|id| **id > self.turn).filter(waiting);
-        let before = self.queues.keys().filter(|id| **id <= self.turn).filter(waiting);
-        after.chain(before).copied().collect()
-    }
-
-    /// The oldest waiting request of `client`. Drops those that were ordered in the meantime.
-    fn peek(&mut self, client: ClientId) -> Option<Digest> {
-        let queue = self.queues.get_mut(&client)?;
-        while let Some(digest) = queue.waiting.front() {
-            if self.bodies.get(digest).is_some_and(|body| body.is_waiting() && body.is_ready()) {
-                return Some(*digest);
-            }
-            queue.waiting.pop_front();
-        }
-        None
-    }
-
-    fn pop(&mut self, client: ClientId) {
-        if let Some(queue) = self.queues.get_mut(&client) {
-            queue.waiting.pop_front();
-        }
     }
 
     /// Drops the requests that were executed on other replicas.

@@ -85,6 +85,8 @@ impl<S: Service> Replica<S> {
             // A replica waits for the decision, and must not drive the primary ahead of the others.
             let fast =
                 requests.len() == 1 && self.may_hurry() && self.of_replicas(&requests).is_empty();
+            // If a client misses a reply to a large request, it repeats that behind all its others.
+            let fast = fast && self.pool.bytes_of(&requests) <= self.cluster.bulk_bytes;
             self.propose_batch(requests, fast);
         }
     }

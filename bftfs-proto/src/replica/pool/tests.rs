@@ -40,3 +40,15 @@ fn a_request_that_is_decided_again_is_no_progress() {
     [1, 2].into_iter().for_each(|k| pool.decided(&digest, Seq(k), Mono(k)));
     assert_eq!(pool.decided_at(ClientId(1)), Mono(1));
 }
+
+#[test]
+fn small_requests_come_first_in_every_other_batch_and_all_clients_get_their_turns() {
+    let pool = &mut Pool::default();
+    let large = [1, 2, 3, 1].map(|client| add(pool, ClientId(client), MIB));
+    for large in large {
+        let small = add(pool, ClientId(9), 0);
+        let batches = [(); 2].map(|()| pool.next_batch(MIB, |_, _| true));
+        batches.iter().flatten().for_each(|digest| pool.order(digest, Seq(1)));
+        assert_eq!(batches, [[large], [small]]);
+    }
+}

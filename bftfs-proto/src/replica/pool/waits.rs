@@ -16,7 +16,7 @@ const FORWARDED_MIN: u32 = 64;
 /// See [`FORWARDED_MIN`].
 const FORWARDED_MAX: u32 = 2048;
 /// The size of the batches in flight.
-const PIPELINE_BYTES: usize = 4 * BATCH_BYTES_MAX;
+pub(super) const PIPELINE_BYTES: usize = 4 * BATCH_BYTES_MAX;
 const _: () = assert!((PIPELINE_BYTES / BATCH_BYTES_MAX) as u64 == PIPELINE_BATCHES);
 
 /// Of the time in which a backup lacks a request that is in flight, a wait leaves out at most so
@@ -78,18 +78,9 @@ impl Waits {
         Moment { at: self.clock(now), copying_nanos: self.copying_nanos }
     }
 
-    fn copying_since(&self, began: Moment) -> u64 {
-        (self.copying_nanos - began.copying_nanos).min(COPYING_NANOS_MAX)
-    }
-
-    fn since(&self, began: Option<Moment>, bulk_bytes: usize, now: Mono) -> Wait {
-        let until = self.clock(now);
-        let nanos = |began: Moment| until.0.saturating_sub(began.at.0 + self.copying_since(began));
-        Wait { until, nanos: began.map_or(0, nanos), bulk_bytes }
-    }
-
     /// A request has got ready. Clients take turns, so each other one is ahead of it with no more
-    /// than its own client, and the batches in flight.
+    /// than its own client, and the batches in flight. Without large ones of its own client, it
+    /// waits only for those batches and [few more](super::turns).
     pub(super) fn begin(&mut self, body: &mut HeldRequest) {
         let (client, bytes) = (body.request.client, body.request.bytes());
         // A primary must not gain time with requests of its own.
@@ -97,8 +88,10 @@ impl Waits {
             body.own_bulk_bytes = bytes;
             *self.bulk_bytes.entry(client).or_default() += bytes;
         }
-        let most = self.bulk_bytes.get(&client).unwrap_or(&0) + PIPELINE_BYTES;
-        body.bulk_bytes = self.bulk_bytes.values().map(|bytes| most.min(*bytes)).sum();
+        let own = self.bulk_bytes.get(&client);
+        let most = own.unwrap_or(&0) + PIPELINE_BYTES;
+        let all: usize = self.bulk_bytes.values().map(|bytes| most.min(*bytes)).sum();
+        body.bulk_bytes = if own.is_some() { all } else { all.min(2 * PIPELINE_BYTES) };
         body.began = Some(self.moment(body.since));
     }
 
@@ -117,15 +110,16 @@ impl Pool {
         self.waits.stopped_nanos += nanos;
     }
 
-    /// A backup lacked a request in flight for so long, although a quorum had offered it. No primary
-    /// can prevent that.
+    /// A backup lacked a request in flight for so long, although w replicas had offered it. No
+    /// primary can prevent that.
     pub(in crate::replica) fn excuse_copying(&mut self, nanos: u64) {
         self.waits.copying_nanos += nanos;
     }
 
     /// How much of that time does not count for a request.
     pub(in crate::replica) fn copying_nanos(&self, body: &HeldRequest) -> u64 {
-        body.began.map_or(0, |began| self.waits.copying_since(began))
+        let since = |began: Moment| self.waits.copying_nanos - began.copying_nanos;
+        body.began.map_or(0, since).min(COPYING_NANOS_MAX)
     }
 
     /// See [`Wait::until`].
@@ -134,13 +128,18 @@ impl Pool {
     }
 
     pub(in crate::replica) fn wait_of(&self, body: &HeldRequest, now: Mono) -> Wait {
-        self.waits.since(body.began, body.bulk_bytes, now)
+        let (until, copying) = (self.clock(now), self.copying_nanos(body));
+        let nanos = body.began.map_or(0, |began| until.0.saturating_sub(began.at.0 + copying));
+        Wait { until, nanos, bulk_bytes: body.bulk_bytes }
     }
 
-    /// The part of the wait since this replica accepted the request, if it has in this view.
+    /// The part of the wait since this replica accepted the request, if it has in this view. No
+    /// time for copies counts: clients cause them, and must not lengthen the common timeout.
     pub(in crate::replica) fn round_of(&self, body: &HeldRequest, now: Mono) -> Option<Wait> {
-        let round = self.waits.since(body.accepted, body.arrival().1, now);
-        body.accepted.and(Some(round))
+        let (accepted, until) = (body.accepted?, self.clock(now));
+        let copying = self.waits.copying_nanos - accepted.copying_nanos;
+        let nanos = until.0.saturating_sub(accepted.at.0 + copying);
+        Some(Wait { until, nanos, bulk_bytes: body.arrival().1 })
     }
 
     /// The undecided requests that were ready by `until`, the oldest first.

@@ -75,7 +75,7 @@ fn false_complaints_change_nothing() {
 
 /// The client keeps 40 requests at a time from the primary, which fetches one after the other.
 #[test]
-fn a_client_with_late_requests_soon_changes_no_more_views() {
+fn a_client_with_late_requests_changes_few_views() {
     let (mut scene, mut rogue) = scene();
     scene.spread(Sites::new(20, 20), &[2, 3, 1]);
     endure(&mut scene, 60, 100, |scene| {
@@ -87,7 +87,8 @@ fn a_client_with_late_requests_soon_changes_no_more_views() {
         scene.run(4 * SECOND);
     });
     let view = scene.net.hosts[2].replica.view().0;
-    assert!((2..=4).contains(&view), "{view}");
+    // Two views begin the growth of its own timeout, and five more take that to its maximum.
+    assert!((2..=7).contains(&view), "{view}");
 }
 
 fn backups(net: &Net) -> Vec<usize> {
