@@ -45,9 +45,9 @@ fn seeds_on_sites_find_each_way_to_delay_other_clients() {
     let run = |seed, fault| Load::Timed.run(seed, &Choices { fault, ..Choices::default() });
     for (fault, by, first) in [
         (Fault::NoOffers, "I59", 2),
-        (Fault::SilenceAll, "I60", 28),
-        (Fault::SharedTimeout, "I60", 183),
-        (Fault::KeepRevoked, "I61", 28),
+        (Fault::SilenceAll, "I60", 3),
+        (Fault::SharedTimeout, "I60", 134),
+        (Fault::KeepRevoked, "I61", 3),
     ] {
         let finds =
             |seed: &u64| run(*seed, Some(fault)).violation.is_some_and(|it| it.starts_with(by));
