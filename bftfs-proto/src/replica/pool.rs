@@ -62,6 +62,8 @@ pub(super) struct HeldRequest {
     own_bulk_bytes: usize,
     /// The same as a small request.
     own_small_bytes: usize,
+    /// Whether it was ready on arrival.
+    is_unoffered: bool,
     /// See [`Wait::bulk_bytes`].
     bulk_bytes: usize,
     /// Set once the primary of the present view has it: since when the view timeout runs for it.
@@ -84,6 +86,7 @@ impl HeldRequest {
             accepted: None,
             own_bulk_bytes: 0,
             own_small_bytes: 0,
+            is_unoffered: false,
             bulk_bytes: 0,
             stage: Stage::Waiting,
             held: None,
@@ -151,6 +154,8 @@ pub(super) struct Pool {
     turns: Turns,
     /// The number of requests that have got ready.
     places: u64,
+    /// The size of the undecided small requests that were ready on arrival.
+    unoffered_bytes: usize,
     waits: Waits,
 }
 
@@ -191,6 +196,11 @@ impl Pool {
         self.queues.get(&client).map_or(0, |queue| queue.small_bytes)
     }
 
+    /// The size of the undecided small requests of all clients that have waited for no offers.
+    pub(super) fn unoffered_bytes(&self) -> usize {
+        self.unoffered_bytes
+    }
+
     /// The number of requests held.
     pub(super) fn len(&self) -> usize {
         self.bodies.len()
@@ -213,21 +223,18 @@ impl Pool {
         }
     }
 
-    /// Whether the client stays within its quota with this request.
-    pub(super) fn has_room(&self, request: &Request) -> bool {
-        self.has_room_with(request, 0)
+    /// Whether the client stays within its quota with this request, which so many replicas offer.
+    ///
+    /// Each offer gives it more room. Otherwise the mounts of a client could fill each pool with
+    /// other requests, so that a quorum has none of them.
+    pub(super) fn has_room(&self, request: &Request, offers: usize) -> bool {
+        self.is_within_quota(request.client, (1, request.bytes()), offers)
     }
 
-    /// The same for a request that other replicas offer. It gets more room: a client may have
-    /// filled each pool with other requests, so that a quorum has none of them.
-    pub(super) fn has_room_for_offered(&self, request: &Request) -> bool {
-        self.has_room_with(request, PIPELINE_BYTES)
-    }
-
-    fn has_room_with(&self, request: &Request, spare: usize) -> bool {
-        let queue = self.queues.get(&request.client);
-        let (count, bytes) = queue.map_or((0, 0), |queue| (queue.count, queue.bytes));
-        is_within_quota(request.client, count + 1, (bytes + request.bytes()).saturating_sub(spare))
+    fn is_within_quota(&self, client: ClientId, more: (usize, usize), offers: usize) -> bool {
+        let (count, bytes) = self.queues.get(&client).map_or((0, 0), |it| (it.count, it.bytes));
+        let bytes = (bytes + more.1).saturating_sub(offers * PIPELINE_BYTES);
+        is_within_quota(client, count + more.0, bytes)
     }
 
     /// Adds a request. `executed` is the last sequence number executed. If the request is already
@@ -261,8 +268,10 @@ impl Pool {
         (queue.count, queue.bytes) = (queue.count + 1, queue.bytes + bytes);
         let own_small_bytes = if bytes > BULK_BYTES { 0 } else { bytes };
         queue.small_bytes += own_small_bytes;
+        self.unoffered_bytes += if is_ready { own_small_bytes } else { 0 };
         self.pending.insert((now, digest));
-        let body = HeldRequest { own_small_bytes, ..HeldRequest::new(request, signed, now) };
+        let body = HeldRequest::new(request, signed, now);
+        let body = HeldRequest { own_small_bytes, is_unoffered: is_ready, ..body };
         self.bodies.insert(digest, body);
         if is_ready {
             self.make_ready(&digest, now);
@@ -325,7 +334,9 @@ impl Pool {
             leave(&mut self.queues, &body.request);
         }
         if let Some(queue) = self.queues.get_mut(&body.request.client) {
-            queue.small_bytes -= mem::take(&mut body.own_small_bytes);
+            let bytes = mem::take(&mut body.own_small_bytes);
+            queue.small_bytes -= bytes;
+            self.unoffered_bytes -= if body.is_unoffered { bytes } else { 0 };
         }
         body.stage = Stage::Executed;
         body.began.get_or_insert(self.waits.moment(body.since));
@@ -413,20 +424,24 @@ impl Pool {
 
     /// Drops the latest requests of clients above their quota. They came with proposals that lost,
     /// and a faulty primary can make any number of those. Those stay that are `awaited`, or held
-    /// above `stable`.
+    /// above `stable`, or have room for their `offers`.
     pub(super) fn enforce_quotas<'a>(
         &mut self,
         stable: Seq,
         awaited: impl Iterator<Item = &'a Digest>,
+        offers: impl Fn(&Digest, ClientId) -> usize,
     ) {
-        if !self.queues.keys().any(|client| self.is_above_quota(*client)) {
+        if self.queues.keys().all(|client| self.is_within_quota(*client, (0, 0), 0)) {
             return;
         }
         let awaited: BTreeSet<&Digest> = awaited.collect();
         for (_, digest) in self.pending.clone().iter().rev() {
             let is_surplus = self.bodies.get(digest).is_some_and(|body| {
                 let is_free = body.is_waiting() && body.held <= Some(stable);
-                is_free && !awaited.contains(digest) && self.is_above_quota(body.request.client)
+                let client = body.request.client;
+                is_free
+                    && !awaited.contains(digest)
+                    && !self.is_within_quota(client, (0, 0), offers(digest, client))
             });
             if is_surplus {
                 self.executed(digest);
@@ -434,10 +449,6 @@ impl Pool {
             }
         }
         self.compact_queues();
-    }
-
-    fn is_above_quota(&self, client: ClientId) -> bool {
-        self.queues.get(&client).is_some_and(|it| !is_within_quota(client, it.count, it.bytes))
     }
 
     /// Drops the requests that were executed on other replicas.

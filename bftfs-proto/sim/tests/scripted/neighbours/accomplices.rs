@@ -1,71 +1,19 @@
 //! A faulty replica lies with offers, alone or with several clients of its own.
 
-use std::cell::RefCell;
 use std::collections::BTreeMap;
 
-use bftfs_fs::{Operation, ROOT, RegisteredClient, Rule};
-use bftfs_proto::Digest;
-use bftfs_proto::message::{Body, Data, Message, Request};
-use bftfs_proto::types::{ClientId, ReplicaId, SessionId, SlotIndex};
+use bftfs_fs::{Operation, ROOT};
+use bftfs_proto::message::{Data, Message};
+use bftfs_proto::types::ClientId;
 
 use super::offers::offers;
 use super::rogue::*;
 use super::scene::*;
 use super::sites::Sites;
-use crate::net::End::{Machine, Mount};
+use crate::net::End::Machine;
 use crate::net::*;
 
 const MIB: usize = 1 << 20;
-
-thread_local! {
-    /// Packets that the faulty replica has got or holds back, for the script that speaks for it.
-    static TAPPED: RefCell<Vec<Packet>> = const { RefCell::new(Vec::new()) };
-}
-
-fn tap(packet: &Packet) {
-    TAPPED.with_borrow_mut(|all| all.push(packet.clone()));
-}
-
-/// A read-only client of the faulty organisation.
-struct Accomplice {
-    id: u32,
-    mount: usize,
-    session: SessionId,
-    skipped: u64,
-}
-
-impl Accomplice {
-    fn many(net: &mut Net, count: u32) -> Vec<Self> {
-        for id in 10..10 + count {
-            let (name, key) = (format!("user{id}").into(), Some(key(100 + id).public()));
-            let rule = Some(Rule { read_only: true, ..Rule::default() });
-            let record = RegisteredClient { name, key, rule };
-            net.plain(LOGGER, Operation::SetClient { client: ClientId(id), record }).unwrap();
-        }
-        net.run(3 * SECOND);
-        let one = |id| {
-            let mount = net.mount(id);
-            Self { id, mount, session: net.users[mount].host.client.session().unwrap(), skipped: 9 }
-        };
-        (10..10 + count).map(one).collect()
-    }
-
-    /// Sends 1 MiB with a number out of turn.
-    fn send_junk(&mut self, net: &mut Net, to: &[usize]) -> Digest {
-        self.skipped += 1;
-        let body = Body::Operation(self.session, SlotIndex(41), self.skipped, vec![0; MIB].into());
-        let request = Request::new(ClientId(self.id), body, ReplicaId(0));
-        let request = request.sign(&net.cluster.id, &key(100 + self.id));
-        for to in to {
-            net.say(Mount(self.mount), Machine(*to), Message::Request(request.clone()));
-        }
-        request.digest(&net.cluster.id)
-    }
-}
-
-fn timeouts(net: &Net) -> [u64; 3] {
-    [0, 2, 3].map(|at| net.hosts[at].replica.status().view_timeout_ms)
-}
 
 /// Replica 1 never votes. Every 4 s each of its clients gives 4 MiB to the primary and one correct
 /// backup. Replica 1 offers these to the primary, and to the backups only once the one that was left
@@ -92,7 +40,7 @@ fn leave_out_a_backup(count: u32, seconds: u64, longest: u64) {
             let (backup, other) = [(2, 3), (0, 0), (0, 3), (2, 0)][primary];
             for client in &mut clients {
                 for _ in 0..4 {
-                    let digest = client.send_junk(net, &[primary, backup, 1]);
+                    let digest = client.send_junk(net, MIB, &[primary, backup, 1]).digest;
                     left_out.insert(digest, Machine(other));
                     net.say(Machine(1), Machine(primary), offers(client.id, &[digest]));
                 }
@@ -138,13 +86,13 @@ fn forty_clients_that_leave_out_a_backup_hold_up_no_logger() {
     scene.net.hosts[1].runs = false;
     scene.run(SECOND);
     for client in &mut clients {
-        let offer = offers(client.id, &[client.send_junk(&mut scene.net, &[0, 2])]);
+        let offer = Message::Offers(vec![client.send_junk(&mut scene.net, MIB, &[0, 2])]);
         ALL.into_iter().for_each(|to| scene.net.say(Machine(1), Machine(to), offer.clone()));
     }
     scene.run(SECOND / 2);
     let began = scene.net.nanos;
     let admin = scene.net.mount(3);
-    let ticket = scene.net.submit(admin, Operation::RevokeClient { client: ClientId(10) });
+    let ticket = scene.net.submit(admin, Operation::RevokeClient { client: ClientId(FIRST) });
     while !scene.net.outcomes.contains_key(&ticket) && scene.net.nanos < began + 60 * SECOND {
         scene.run(100 * MILLI);
     }
@@ -169,7 +117,7 @@ fn requests_out_of_turn_hide_no_censorship() {
     });
     for client in &mut clients {
         for _ in 0..4 {
-            client.send_junk(&mut scene.net, &[1, 2, 3]);
+            client.send_junk(&mut scene.net, MIB, &[1, 2, 3]);
         }
         scene.run(100 * MILLI);
     }

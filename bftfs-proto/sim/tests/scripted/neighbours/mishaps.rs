@@ -297,3 +297,32 @@ fn a_large_request_outlasts_the_end_of_an_epoch() {
     }
     assert_eq!(net.call(0, write(ROOT, 0, LARGE)), Err(Errno::EISDIR));
 }
+
+mod long {
+    use super::*;
+
+    /// Replica 3 is down. Twelve mounts of a client write 32 MiB each. Each other replica is near four
+    /// of them, and gets the requests of the rest 50 ms later.
+    #[test]
+    fn pools_that_have_no_request_in_common_do_not_stop_their_client() {
+        let net = &mut cluster(4, LEVEL);
+        crash(net, 3);
+        let mounts = [(); 12].map(|()| net.mount(2));
+        net.rule(|it| match (it.from, it.to, &it.message) {
+            (Mount(from), Machine(to), Message::Request(_)) if from % 3 != to => {
+                Fate::Delay(50 * MILLI)
+            }
+            _ => Fate::Pass,
+        });
+        let operation = write(ROOT, 0, 1 << 20);
+        for mount in mounts {
+            (0..32).for_each(|_| _ = net.submit(mount, operation.clone()));
+        }
+        net.heal();
+        assert!(
+            net.until(10 * SECOND, |net| !net.outcomes.is_empty()),
+            "no answer{}",
+            net.summary()
+        );
+    }
+}
