@@ -23,7 +23,7 @@ pub enum Company {
 impl Company {
     /// That of a seed. Other choices leave the sites out.
     pub(crate) fn of(seed: u64, choices: &Choices) -> Self {
-        choices.company.unwrap_or(match seed % 5 {
+        choices.company.unwrap_or_else(|| match seed % 5 {
             2 if choices.leave_all_to_seed() => Self::Copies,
             3 | 4 if choices.leave_all_to_seed() => Self::Organisation,
             _ => Self::Liar,

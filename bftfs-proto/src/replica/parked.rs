@@ -200,8 +200,8 @@ impl<S: Service> Replica<S> {
         }
     }
 
-    /// Another replica sends or offers a request. If that is parked here, asks the sender for its blocks, and
-    /// returns true.
+    /// Another replica sends or offers a request. If that is parked here, asks the sender for its
+    /// blocks, and returns true.
     pub(super) fn asks_sender(
         &mut self,
         from: ReplicaId,

@@ -339,7 +339,7 @@ impl Pool {
             self.unoffered_bytes -= if body.is_unoffered { bytes } else { 0 };
         }
         body.stage = Stage::Executed;
-        body.began.get_or_insert(self.waits.moment(body.since));
+        body.began.get_or_insert_with(|| self.waits.moment(body.since));
         self.pending.remove(&(body.since, *digest));
         body.forwarded.take().map(|since| self.forwarded.remove(&(since, *digest)));
         self.waits.end(body);

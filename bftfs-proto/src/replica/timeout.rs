@@ -91,8 +91,8 @@ impl ViewTimeout {
         (self.nanos / 2).max(VIEW_TIMEOUT_NANOS)
     }
 
-    /// The view of this primary has ended with a long wait. Returns whether one of a correct primary
-    /// has, too.
+    /// The view of this primary has ended with a long wait. Returns whether one of a correct
+    /// primary has, too.
     pub(super) fn on_slow_view(&mut self, primary: ReplicaId, weak: usize, now: Mono) -> bool {
         self.slow.retain(|(id, ended)| *id != primary && now < ended.after(COUNTED_NANOS));
         self.slow.push_back((primary, now));

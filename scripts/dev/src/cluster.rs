@@ -298,7 +298,7 @@ impl DevCluster {
     /// If it cannot be mounted there.
     pub fn mount(&self, options: &MountRequest) -> Result<MountGuard> {
         let hosts = &self.settings.hosts;
-        let host = options.beside.map_or(hosts.last(), |id| hosts.get(id as usize));
+        let host = options.beside.map_or_else(|| hosts.last(), |id| hosts.get(id as usize));
         let source = mount::Source {
             dir: &self.dir,
             cluster_file: self.cluster_file(),

@@ -21,8 +21,8 @@ pub(super) struct Turns {
 }
 
 impl Pool {
-    /// Takes the next batch: requests of `bytes_max` in total, or a single larger one. While several
-    /// clients wait, each gets its share of the batch in a turn, at most a quarter.
+    /// Takes the next batch: requests of `bytes_max` in total, or a single larger one. While
+    /// several clients wait, each gets its share of the batch in a turn, at most a quarter.
     ///
     /// Calls `admit` once for each request before it is taken. The primary checks signatures there.
     pub(in crate::replica) fn next_batch(

@@ -16,8 +16,8 @@ use crate::net::*;
 const MIB: usize = 1 << 20;
 
 /// Replica 1 never votes. Every 4 s each of its clients gives 4 MiB to the primary and one correct
-/// backup. Replica 1 offers these to the primary, and to the backups only once the one that was left
-/// out has its copy. It begins its own views just in time, and proposes nothing.
+/// backup. Replica 1 offers these to the primary, and to the backups only once the one that was
+/// left out has its copy. It begins its own views just in time, and proposes nothing.
 fn leave_out_a_backup(count: u32, seconds: u64, longest: u64) {
     let mut scene = Scene::new(true);
     let mut clients = Accomplice::many(&mut scene.net, count);

@@ -89,8 +89,8 @@ fn clients_that_take_turns_with_recalls_delay_each_call_by_under_5_s() {
     assert!(steps.iter().all(|ms| *ms < 5000) && figures.longest < 5000, "{steps:?}, {figures:?}");
 }
 
-/// Each client leaves five requests of 15 KiB at each correct replica, other ones at each, and sends
-/// nothing more. Replica 1 may be silent.
+/// Each client leaves five requests of 15 KiB at each correct replica, other ones at each, and
+/// sends nothing more. Replica 1 may be silent.
 fn small_requests_at_single_replicas(count: u32, is_silent: bool) {
     let mut scene = Scene::new(true);
     let mut clients = Accomplice::many(&mut scene.net, count);
@@ -130,8 +130,8 @@ fn small_requests_of_forty_clients_at_single_replicas_hold_up_nobody() {
 
 /// Each of 64 clients gives 1 MiB to replicas 0 and 2, once. Replica 1 does not vote. It
 /// offers each request to replica 3 just after that has begun to fetch it, which
-/// happens in the order of the clients. When replica 3 has asked again, it offers all to the others,
-/// the last one first.
+/// happens in the order of the clients. When replica 3 has asked again, it offers all to the
+/// others, the last one first.
 #[test]
 fn late_offers_do_not_lift_the_limit_on_fetches() {
     let mut scene = Scene::new(true);

@@ -22,8 +22,8 @@ fn scene() -> (Scene, Rogue) {
 }
 
 /// Runs `attack` again and again. After so many seconds, asserts the logger's longest call, that
-/// the view timeout has stayed, and that a revocation takes under 10 s. Returns the causes for which
-/// replica 2 has named the client before that.
+/// the view timeout has stayed, and that a revocation takes under 10 s. Returns the causes for
+/// which replica 2 has named the client before that.
 #[track_caller]
 fn endure(
     scene: &mut Scene,
@@ -95,8 +95,8 @@ fn backups(net: &Net) -> Vec<usize> {
     ALL.into_iter().filter(|at| *at != primary(net)).collect()
 }
 
-/// In each view the client has a request that the primary never gets, so that the view ends. Perhaps
-/// replica 1 `stalls` its own views. The logger writes after each `pause`.
+/// In each view the client has a request that the primary never gets, so that the view ends.
+/// Perhaps replica 1 `stalls` its own views. The logger writes after each `pause`.
 fn overdue_in_every_view(stalls: bool, pause: u64) -> Vec<String> {
     let (mut scene, mut rogue) = scene();
     let mut last_view = None;

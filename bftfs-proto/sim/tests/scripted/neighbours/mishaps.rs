@@ -301,8 +301,8 @@ fn a_large_request_outlasts_the_end_of_an_epoch() {
 mod long {
     use super::*;
 
-    /// Replica 3 is down. Twelve mounts of a client write 32 MiB each. Each other replica is near four
-    /// of them, and gets the requests of the rest 50 ms later.
+    /// Replica 3 is down. Twelve mounts of a client write 32 MiB each. Each other replica is near
+    /// four of them, and gets the requests of the rest 50 ms later.
     #[test]
     fn pools_that_have_no_request_in_common_do_not_stop_their_client() {
         let net = &mut cluster(4, LEVEL);

@@ -99,7 +99,7 @@ pub(super) struct Accomplice {
 impl Accomplice {
     pub(super) fn many(net: &mut Net, count: u32) -> Vec<Self> {
         for id in FIRST..FIRST + count {
-            let (name, key) = (format!("user{id}").into(), Some(key(100 + id).public()));
+            let (name, key) = (format!("user{id}"), Some(key(100 + id).public()));
             let rule = Some(Rule { read_only: true, ..Rule::default() });
             let record = RegisteredClient { name, key, rule };
             net.plain(LOGGER, Operation::SetClient { client: ClientId(id), record }).unwrap();
