@@ -54,6 +54,7 @@ impl Client {
         }
         let Some(changed) = self.cluster.follow(proven.members) else { return };
         self.calls.start_again(self.now);
+        changed.keys().for_each(|id| self.calls.forget_votes(*id));
         changed.keys().for_each(|id| self.nudges.forget(*id));
         changed.keys().for_each(|id| self.repliers.forget(*id));
         if let Some(cache) = &mut self.cache {

@@ -266,3 +266,27 @@ fn a_client_starts_again_in_a_new_epoch() {
     assert!(outputs.iter().any(asks), "at once: {outputs:?}");
     assert_eq!([1, 2, 0].map(|by| done(&mount.receive(by, &later))), [false, false, true]);
 }
+
+/// Five replicas have voted on a read whose full answer is missing, and the last one is removed.
+#[test]
+fn the_vote_of_a_removed_replica_is_forgotten() {
+    let mut mount = Mount(Client::new(cluster(5), ClientId(1), client_signer(1), 9, at(0)));
+    let opened = reply(Tag::Open(9), Answer::Opened(SessionId(1)));
+    (0..4).for_each(|by| drop(mount.receive(by, &opened)));
+    let (operation, deadline) = (Bytes::from_static(b"x"), Mono(u64::MAX));
+    mount.input(ClientInput::Submit { ticket: 1, operation, how: How::Read, deadline });
+    let vote = |text: &'static [u8]| {
+        let tag = Tag::Read(SessionId(1), 1);
+        let Message::Reply(whole) = reply(tag, result(text)) else { panic!("it is one") };
+        Message::Reply(Reply { answer: None, ..whole })
+    };
+    (0..5).for_each(|by| drop(mount.receive(by, &vote(b"old"))));
+    let removal = super::members::becomes(4, Some(&replica_signer(4)), None, 2);
+    assert_eq!(mount.hears(0, &chain(&cluster(5), &[removal])), Some(1));
+
+    let outputs = [0, 1].map(|by| mount.receive(by, &vote(b"new")));
+    let orders = |output: &ClientOutput| {
+        matches!(output, ClientOutput::Send { message: Message::Request(_), .. })
+    };
+    assert!(outputs.iter().flatten().any(orders), "no quorum is left: {outputs:?}");
+}
