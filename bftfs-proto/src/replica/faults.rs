@@ -145,10 +145,6 @@ faults! {
     AnyBytes = "any-bytes", accepts_any_size;
     /// Proposals are accepted however far they are ahead.
     AnyDistance = "any-distance", accepts_any_distance;
-    /// Large requests are proposed and counted against the primary before others have them.
-    NoOffers = "no-offers", ignores_offers;
-    /// The late requests of one client raise the view timeout for all.
-    SharedTimeout = "shared-timeout", shares_timeouts;
     /// A request that once opened a session opens it again after it was closed.
     OpenTwice = "open-twice";
     /// The view changes whenever a replica claims to need that for its recovery.
@@ -179,12 +175,6 @@ faults! {
     SilentTransfer = "silent-transfer", transfers_silently;
     /// The lease of a client is extended although it has not answered a recall.
     ExtendOwed = "extend-owed", extends_owed_leases;
-    /// A client is not charged for the time in which it has recalls open.
-    FreeRecalls = "free-recalls";
-    /// All clients have one room for their withheld answers.
-    PoolWithheld = "pool-withheld";
-    /// Both of these, with which one client can silence the cluster.
-    SilenceAll = "silence-all";
     /// What replicas said in a former epoch still counts.
     CountFormer = "count-former", counts_former_votes;
     /// Batches are ordered past the checkpoint with which other members take effect (concord-bft
@@ -210,8 +200,6 @@ faults! {
     BuryRequests = "bury-requests", buries_requests;
     /// A session may be opened with any number, which stays used when the key changes.
     AnyOpening = "any-opening";
-    /// A revoked client keeps its sessions and its key, so that a replica can speak for it.
-    KeepRevoked = "keep-revoked", keeps_revoked;
     /// An undecided batch owes the answers to requests that it only repeats.
     OweRepeated = "owe-repeated", owes_repeated;
     /// Only its version tells on which undecided batch a fast read depends.
@@ -246,6 +234,18 @@ faults! {
     IgnoreLateness = "ignore-lateness", ignores_lateness;
     /// A promise is forgotten without a recall when its own session changes the object.
     ForgetOwn = "forget-own", forgets_own_changes;
+    /// Large requests are proposed and counted against the primary before others have them.
+    NoOffers = "no-offers", ignores_offers;
+    /// The late requests of one client raise the view timeout for all.
+    SharedTimeout = "shared-timeout", shares_timeouts;
+    /// A client is not charged for the time in which it has recalls open.
+    FreeRecalls = "free-recalls";
+    /// All clients have one room for their withheld answers.
+    PoolWithheld = "pool-withheld";
+    /// Both of these, with which one client can silence the cluster.
+    SilenceAll = "silence-all";
+    /// A revoked client keeps its sessions and its key, so that a replica can speak for it.
+    KeepRevoked = "keep-revoked", keeps_revoked;
 }
 
 impl fmt::Display for Fault {
