@@ -130,12 +130,12 @@ fn a_restart_and_a_state_transfer_keep_the_rules() {
 }
 
 /// A client that no cluster file but its own names.
-struct Guest {
+pub(crate) struct Guest {
     cluster_file: PathBuf,
 }
 
 impl Guest {
-    fn admit(lab: &Lab, rule: &[&str]) -> Result<Self> {
+    pub(crate) fn admit(lab: &Lab, rule: &[&str]) -> Result<Self> {
         let dir = lab.cluster.dir();
         run(Command::new(find("bftfs-certs")?)
             .args(["client", "--unlisted", "carol", "--dir"])
@@ -149,7 +149,7 @@ impl Guest {
         Ok(Self { cluster_file })
     }
 
-    fn mount(&self, lab: &Lab, mode: MountMode) -> Result<MountGuard> {
+    pub(crate) fn mount(&self, lab: &Lab, mode: MountMode) -> Result<MountGuard> {
         // Longer than a test may take, so that no call ends by its deadline.
         self.mount_with(lab, mode, &["-o", "allow_other", "--timeout", "1h"])
     }

@@ -1,5 +1,6 @@
 //! Tests with today's release programs and with those of earlier releases: `scripts/test --long`.
 
+mod delays;
 mod guides;
 mod joint;
 mod life;
