@@ -254,3 +254,20 @@ fn a_request_that_one_replica_has_is_dropped_after_a_minute() {
     });
     assert_eq!((waiting, views(net)), ([1, 0], 0));
 }
+
+/// The primary needs offers for a request that needs none at replica 1, and no copy gets through.
+#[test]
+fn a_backup_does_not_suspect_a_primary_that_waits_for_offers_of_a_small_request() {
+    let scene = &mut Scene::new(true);
+    let net = &mut scene.net;
+    let mut rogue = Rogue::new(net);
+    let request = rogue.next(net, write(scene.log, 0, 1));
+    net.lose(|it| matches!(it.message, Message::Data(Data::Request(_))));
+    rogue.send(net, &[1], &request);
+    for _ in 0..3 {
+        net.say(Machine(0), Machine(1), offers(USER, &[request.digest(&net.cluster.id)]));
+        net.run(SECOND);
+    }
+    let status = net.hosts[1].replica.status();
+    assert!(status.waiting == 1 && status.suspicions.is_empty(), "{}", net.summary());
+}
