@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io::{self, Write as _};
-use std::net::{TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::os::unix::fs::MetadataExt as _;
 use std::process::Command;
 use std::time::Duration;
@@ -11,6 +11,7 @@ use anyhow::{Context as _, Result, ensure};
 use bftfs_dev::{MountMode, find, wait_until};
 use rustix::fs::statvfs;
 use serde_json::{Value, json};
+use tempfile::TempDir;
 
 use crate::lab::{Lab, with_cluster, with_more_options, with_options};
 use crate::small_disk::said;
@@ -48,7 +49,30 @@ fn has(text: &str, parts: &[&str]) {
     parts.iter().for_each(|part| assert!(text.contains(part), "no {part:?} in: {text}"));
 }
 
-fn status(lab: &Lab) -> Result<String> {
+/// The HTTP port of replica 0.
+pub(crate) struct Http {
+    address: SocketAddr,
+    _programs: TempDir,
+}
+
+impl Http {
+    /// Restarts the replica with `--http`.
+    pub(crate) fn serve(lab: &Lab) -> Result<Self> {
+        let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?;
+        let programs = with_more_options("bftfs-node", &format!("--http {}", address.port()))?;
+        lab.cluster.install(0, Some(programs.path()))?;
+        lab.cluster.restart(0)?;
+        Ok(Self { address, _programs: programs })
+    }
+
+    pub(crate) fn metrics(&self) -> Result<String> {
+        let mut http = TcpStream::connect(self.address)?;
+        write!(http, "GET /metrics HTTP/1.0\r\nHost: {}\r\n\r\n", self.address)?;
+        Ok(io::read_to_string(http)?)
+    }
+}
+
+pub(crate) fn status(lab: &Lab) -> Result<String> {
     let mut command = Command::new(find("bftfs-node")?);
     Ok(said(&command.args(["status", "--socket"]).arg(lab.cluster.socket(0)).output()?))
 }
@@ -94,10 +118,7 @@ fn the_list_and_df_show_what_a_snapshot_keeps_until_it_is_removed() {
 #[test]
 fn the_status_and_the_metrics_show_a_schedule_its_first_snapshot_and_retention() {
     with_cluster(1, |lab| {
-        let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?;
-        let programs = with_more_options("bftfs-node", &format!("--http {}", address.port()))?;
-        lab.cluster.install(0, Some(programs.path()))?;
-        lab.cluster.restart(0)?;
+        let http = Http::serve(lab)?;
         run(lab, "retain /audit/ --for 7y --owner 104:root")?;
         let audit = fs::metadata(lab.mount("mnt", MountMode::Strict)?.point().join("audit"))?;
         assert_eq!((audit.uid(), audit.gid()), (104, 0));
@@ -108,14 +129,12 @@ fn the_status_and_the_metrics_show_a_schedule_its_first_snapshot_and_retention()
 
         let shown = ["newest is yearly-2", "yearly: every 1y, kept for 2y", "\"/audit\" for 7y"];
         has(&status(lab)?, &shown);
-        let mut http = TcpStream::connect(address)?;
-        write!(http, "GET /metrics HTTP/1.0\r\nHost: {address}\r\n\r\n")?;
         let metrics = [
             "\nbftfs_snapshots 1",
             "\nbftfs_retained_directories 1",
             "\nbftfs_snapshot_schedule_late{schedule=\"yearly\"} 0",
         ];
-        has(&io::read_to_string(http)?, &metrics);
+        has(&http.metrics()?, &metrics);
 
         run(lab, "snapshot unschedule yearly")?;
         let list = json_of(lab, "snapshot list")?;
@@ -127,10 +146,7 @@ fn the_status_and_the_metrics_show_a_schedule_its_first_snapshot_and_retention()
 #[test]
 fn a_log_spends_its_reservation_and_names_its_author() {
     with_cluster(1, |lab| {
-        let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?;
-        let programs = with_more_options("bftfs-node", &format!("--http {}", address.port()))?;
-        lab.cluster.install(0, Some(programs.path()))?;
-        lab.cluster.restart(0)?;
+        let http = Http::serve(lab)?;
         run(lab, "retain a\"b --for 7y")?;
         run(lab, "reserve a\"b --client dev --bytes 1000")?;
         let mount = lab.mount("mnt", MountMode::Strict)?;
@@ -160,9 +176,7 @@ fn a_log_spends_its_reservation_and_names_its_author() {
             "{all}"
         );
         has(&status(lab)?, &["of 1000 B left, 63 of 64 inodes", "is low: renew it"]);
-        let mut http = TcpStream::connect(address)?;
-        write!(http, "GET /metrics HTTP/1.0\r\nHost: {address}\r\n\r\n")?;
-        has(&io::read_to_string(http)?, &[r#"bftfs_reservation_left{directory="/a\\\"b",client="#]);
+        has(&http.metrics()?, &[r#"bftfs_reservation_left{directory="/a\\\"b",client="#]);
         run(lab, "reserve a\"b --client dev --remove")?;
         Ok(log.write_all(&[1; 600])?)
     });

@@ -1,19 +1,16 @@
 //! What operators are told of a client that delays others.
 
 use std::fs;
-use std::io::{self, Write as _};
-use std::net::{TcpListener, TcpStream};
-use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use bftfs_dev::{MountMode, find, wait_until};
+use bftfs_dev::{MountMode, wait_until};
 use rustix::process::Signal;
 
 use crate::admin::{Guest, admin};
-use crate::lab::{with_cluster, with_more_options};
-use crate::small_disk::said;
+use crate::history_admin::{Http, status};
+use crate::lab::with_cluster;
 
 /// Longer than a correct client takes to acknowledge an invalidation, and shorter than its lease.
 const FROZEN: Duration = Duration::from_millis(1300);
@@ -22,17 +19,8 @@ const PATIENCE: Duration = Duration::from_secs(240);
 #[test]
 fn a_mount_that_freezes_again_and_again_is_named_until_it_is_revoked() {
     with_cluster(4, |lab| {
-        let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?;
-        let programs = with_more_options("bftfs-node", &format!("--http {}", address.port()))?;
-        lab.cluster.install(0, Some(programs.path()))?;
-        lab.cluster.restart(0)?;
-        let told = || -> Result<String> {
-            let mut http = TcpStream::connect(address)?;
-            write!(http, "GET /metrics HTTP/1.0\r\nHost: {address}\r\n\r\n")?;
-            let mut status = Command::new(find("bftfs-node")?);
-            let status = status.args(["status", "--socket"]).arg(lab.cluster.socket(0)).output()?;
-            Ok(said(&status) + &io::read_to_string(http)?)
-        };
+        let http = Http::serve(lab)?;
+        let told = || -> Result<String> { Ok(status(lab)? + &http.metrics()?) };
         let writer = lab.mount("writer", MountMode::Strict)?;
         let reader = Guest::admit(lab, &["--read-only"])?.mount(lab, MountMode::Relatime)?;
         let [written, read] = [&writer, &reader].map(|mount| mount.point().join("file"));
