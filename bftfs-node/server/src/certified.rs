@@ -6,7 +6,9 @@ use std::collections::BTreeSet;
 use bftfs_net::ClusterFile;
 use bftfs_proto::Digest;
 use bftfs_proto::config::{CHAIN_STEPS_MAX, Cluster};
+use bftfs_proto::members::FORMER_KEYS_MAX;
 use bftfs_proto::message::{Checkpoint, StateRoot, Succession};
+use bftfs_proto::types::{ReplicaId, Seq};
 use serde::{Deserialize, Serialize};
 
 /// A stable checkpoint, its certificate, and the chain of members that leads to the signers.
@@ -52,11 +54,14 @@ pub enum Unproven {
     #[error("change {0} of the replicas is not signed by a quorum of those before: it is forged")]
     Step(u64),
     #[error(
-        "it is not signed by a quorum of the replicas that the cluster file names for its time. \
-         Either it is forged, or a replica has changed so often since that the file has forgotten \
-         its key: then use an older cluster file"
+        "it is not signed by a quorum of the replicas that the cluster file names for its time"
     )]
     Unsigned,
+    #[error(
+        "its signers have changed so often since that the cluster file has forgotten their keys: \
+         use an older cluster file"
+    )]
+    Forgotten,
 }
 
 impl Certified {
@@ -72,14 +77,19 @@ impl Certified {
         }
         let cluster = self.follow(file.cluster())?;
         let (seq, state) = (self.root.seq, self.digest());
-        let is_valid = |claim: &Checkpoint| {
-            (claim.seq, claim.state) == (seq, state) && cluster.verify_checkpoint(claim).is_ok()
-        };
         let signers: BTreeSet<u32> = self.certificate.iter().map(|claim| claim.replica.0).collect();
         if signers.len() != self.certificate.len()
-            || signers.len() < cluster.quorum_at(seq)
-            || !self.certificate.iter().all(is_valid)
+            || self.certificate.iter().any(|claim| (claim.seq, claim.state) != (seq, state))
         {
+            return Err(Unproven::Unsigned);
+        }
+        let is_forgotten = |id: &ReplicaId| has_forgotten(&cluster, *id, seq);
+        let invalid = self.certificate.iter().filter(|it| cluster.verify_checkpoint(it).is_err());
+        let invalid: Vec<_> = invalid.map(|claim| claim.replica).collect();
+        if !invalid.is_empty() && invalid.iter().all(is_forgotten) {
+            return Err(Unproven::Forgotten);
+        }
+        if !invalid.is_empty() || signers.len() < cluster.quorum_at(seq) {
             return Err(Unproven::Unsigned);
         }
         let is_present = |claim: &&Checkpoint| {
@@ -123,4 +133,13 @@ impl Certified {
         }
         self.chain.splice(..0, inherited.into_iter().rev());
     }
+}
+
+/// Whether the key that a replica had at `seq` may be missing. A full list of former keys loses its
+/// second entry.
+fn has_forgotten(cluster: &Cluster, id: ReplicaId, seq: Seq) -> bool {
+    let former = cluster.members.replicas.get(&id).map_or(&[][..], |changed| &changed.former);
+    former.len() == FORMER_KEYS_MAX
+        && cluster.in_effect(former[0].until) < seq
+        && seq <= cluster.in_effect(former[1].until)
 }

@@ -25,6 +25,7 @@ mod summary;
 mod take;
 #[cfg(test)]
 mod tests;
+mod unchecked;
 mod verify;
 
 pub(crate) use command::{Backup, run, run_restore};

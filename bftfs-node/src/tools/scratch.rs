@@ -21,6 +21,8 @@ use tracing::warn;
 const RECENT_BYTES_MAX: usize = if cfg!(test) { 128 << 10 } else { 16 << 20 };
 /// The same after the disk has failed, for a map with a home. It shares a machine with a replica.
 const UNSPILLED_BYTES_MAX: usize = 1 << 30;
+/// And for a [bounded](Scratch::bounded) one. A command has several.
+const BOUNDED_BYTES_MAX: usize = if cfg!(test) { 256 << 10 } else { 128 << 20 };
 /// About what an entry takes in memory besides its key and value.
 const ENTRY_BYTES: usize = 80;
 const CACHE_BYTES: u64 = 16 << 20;
@@ -43,6 +45,8 @@ impl From<ScratchError> for io::Error {
 pub(crate) struct Scratch<V> {
     recent: BTreeMap<Slice, Slice>,
     recent_bytes: usize,
+    /// Above this, a disk that takes no entries is an error.
+    unspilled_max: usize,
     disk: Option<(Keyspace, Database)>,
     /// Its directory, if it outlasts the process.
     home: Option<PathBuf>,
@@ -54,12 +58,19 @@ pub(crate) struct Scratch<V> {
 impl<V: Serialize + DeserializeOwned + 'static> Scratch<V> {
     pub(crate) fn new() -> Self {
         let (recent, values) = (BTreeMap::new(), PhantomData);
-        Self { recent, recent_bytes: 0, disk: None, home: None, temporary: None, values }
+        let (disk, home, temporary) = (None, None, None);
+        Self { recent, recent_bytes: 0, unspilled_max: usize::MAX, disk, home, temporary, values }
+    }
+
+    /// A map that fails instead of taking much memory.
+    pub(crate) fn bounded() -> Self {
+        Self { unspilled_max: BOUNDED_BYTES_MAX, ..Self::new() }
     }
 
     /// A map that stays in a directory. It has the entries up to the last [`Self::spill`].
     pub(crate) fn at(home: &Path) -> Result<Self, ScratchError> {
-        let mut map = Self { home: Some(home.to_owned()), ..Self::new() };
+        let mut map =
+            Self { home: Some(home.to_owned()), unspilled_max: UNSPILLED_BYTES_MAX, ..Self::new() };
         if home.exists() {
             let opened = reopen::guarded(home, || open(home).map_err(io::Error::other));
             map.disk = Some(opened.map_err(|error| map.failed(error))?);
@@ -103,8 +114,7 @@ impl<V: Serialize + DeserializeOwned + 'static> Scratch<V> {
         {
             warn!("using more memory: {why}");
         }
-        let is_too_large = self.home.is_some() && self.recent_bytes > UNSPILLED_BYTES_MAX;
-        if is_too_large { self.spill() } else { Ok(()) }
+        if self.recent_bytes > self.unspilled_max { self.spill() } else { Ok(()) }
     }
 
     /// Moves the entries in memory to disk, all or none.

@@ -20,5 +20,5 @@ pub use source::{Found, MissingValue, Source};
 pub use tree::{
     Block, Blocks, Children, Difference, Differing, MAX_KEY, MAX_VALUE, Met, Objects, OpenError,
     Part, Parts, Range, Sealed, Seen, Shared, Side, Snapshot, Touched, Tree, TreeEntry,
-    block_children, is_block, keys_of_child, lost_mark, page_digest, value_digest,
+    block_children, is_block, keyed_children, keys_of_child, lost_mark, page_digest, value_digest,
 };

@@ -32,7 +32,9 @@ use crate::{Digest, Found, MissingValue, Source};
 
 pub use self::difference::{Difference, Differing, Met, Side};
 pub use self::entry::{Shared, TreeEntry};
-pub use self::load::{Children, OpenError, block_children, is_block, keys_of_child};
+pub use self::load::{
+    Children, OpenError, block_children, is_block, keyed_children, keys_of_child,
+};
 pub use self::lost::lost_mark;
 pub use self::node::{page_digest, value_digest};
 pub use self::notes::{Objects, Seen, Touched};

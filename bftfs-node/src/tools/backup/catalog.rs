@@ -17,16 +17,15 @@ use bftfs_state::Digest;
 use bytes::Bytes;
 use rustix::process::geteuid;
 use serde::{Deserialize, Serialize};
-use tracing::warn;
 
 use super::folder::{Folder, Stamp};
-use super::packs::{Place, pack_names, read_block, read_list};
+use super::packs::{Kind, List, PackFiles, PackWriter, Place};
 use crate::tools::scratch::Scratch;
 
 /// The key of the [`Head`]. Its number changes with the encoding.
-const HEAD: &[u8] = b"head 3";
-/// With fewer blocks, making a catalog anew is faster than opening it.
-const SAVED_BLOCKS_MIN: u64 = 1024;
+const HEAD: &[u8] = b"head 4";
+/// With fewer blocks, making a catalog anew is faster than opening it. Unit tests must reach it.
+const SAVED_BLOCKS_MIN: u64 = if cfg!(test) { 16 } else { 1024 };
 /// Directories of backups for which a replica has catalogs.
 const CATALOGS_MAX: usize = 4;
 
@@ -46,7 +45,7 @@ enum Record {
 
 #[derive(Default, Serialize, Deserialize)]
 struct Head {
-    /// The tree whose blocks are counted.
+    /// The tree whose blocks are counted. All its metadata is in packs of metadata.
     root: Option<Digest>,
     /// The size of its different blocks.
     bytes: u64,
@@ -59,12 +58,23 @@ struct Head {
 
 #[derive(Default, Serialize, Deserialize)]
 struct Pack {
-    name: String,
-    /// `None` if it is gone, or not complete yet.
-    stamp: Option<Stamp>,
+    hash: String,
+    kind: Kind,
+    /// Of its two files. `None` if it is gone, or not complete yet.
+    stamps: Option<Vec<Stamp>>,
     /// The entries that point to it, and those of them that the tree has.
     entries: u64,
     needed: u64,
+}
+
+impl Pack {
+    fn files(&self) -> PackFiles {
+        PackFiles::whole(&self.hash, self.kind)
+    }
+
+    fn stamps_in(&self, folder: &Folder) -> Option<Vec<Stamp>> {
+        self.files().names.iter().map(|name| folder.stamp(name)).collect()
+    }
 }
 
 #[derive(Clone, Copy, Serialize, Deserialize)]
@@ -111,62 +121,76 @@ pub(super) fn claim(home: &Path) -> anyhow::Result<File> {
 }
 
 impl Catalog {
-    /// Reads the lists of all packs. Replaces what is at `home`.
+    /// An empty one. Replaces what is at `home`.
     pub(super) fn create(folder: &Folder, home: Option<&Path>) -> anyhow::Result<Self> {
         if let Some(old) = home.filter(|home| home.exists()) {
             fs::remove_dir_all(old).with_context(|| format!("cannot remove {}", old.display()))?;
         }
         let records = home.map_or_else(|| Ok(Scratch::new()), Scratch::at)?;
-        Self { folder: folder.clone(), records, head: Head::default() }.follow_packs()
+        Ok(Self { folder: folder.clone(), records, head: Head::default() })
     }
 
-    /// Checks the lists of all packs, and takes in those that are new or have changed.
     pub(super) fn open(folder: &Folder, home: &Path) -> anyhow::Result<Self> {
         let mut records = Scratch::at(home)?;
         let Some(Record::Head(Some(head))) = records.get(HEAD)? else {
-            return Err(Outdated("the last backup was interrupted").into());
+            return Err(
+                Outdated("the last backup was interrupted, or is of another release").into()
+            );
         };
         // This reaches the disk with the first change that does.
         records.set(HEAD, &Record::Head(None))?;
-        Self { folder: folder.clone(), records, head }.follow_packs()
+        Ok(Self { folder: folder.clone(), records, head })
     }
 
-    fn follow_packs(mut self) -> anyhow::Result<Self> {
-        let stamped = |name: String| self.folder.stamp(&name).map(|stamp| (name, stamp));
-        let mut new: BTreeMap<_, _> = pack_names(&self.folder)?.filter_map(stamped).collect();
-        new.retain(|name, _| !self.folder.is_doomed(name));
-        for (&number, pack) in &mut self.head.packs {
-            // A failing disk changes no stamp, and no block can be restored without its list. In a
-            // bucket, all lists would cost more than the backup does.
-            let is_same = new.get(&pack.name) == pack.stamp.as_ref()
-                && (self.folder.is_remote() || read_list(&self.folder, &pack.name, number).is_ok());
-            pack.stamp = if is_same { new.remove(&pack.name) } else { None };
+    /// Checks the lists of all packs, and [mends](PackWriter::mend) and takes in those that are new
+    /// or have changed.
+    pub(super) fn follow_packs(
+        mut self,
+        writer: &mut PackWriter,
+        recheck: bool,
+    ) -> anyhow::Result<Self> {
+        let folder = self.folder.clone();
+        let all = PackFiles::all(&folder)?.into_iter().filter(|it| !folder.is_doomed(&it.first()));
+        let mut new: BTreeMap<_, _> = all.map(|files| (files.hash.clone(), files)).collect();
+        for pack in self.head.packs.values_mut() {
+            // A failing disk changes no stamp. In a bucket, all lists would cost more than the
+            // backup does.
+            let is_same = pack.stamps == pack.stamps_in(&folder)
+                && new.get(&pack.hash).is_some_and(|files| {
+                    folder.is_remote() || files.read_list(&folder, true).1.is_empty()
+                });
+            pack.stamps.take_if(|_| !is_same || new.remove(&pack.hash).is_none());
         }
-        for (name, stamp) in new {
-            let list = read_list(&self.folder, &name, self.head.next);
-            self.folder.check_reachable()?;
-            match list {
-                Ok(list) => self.add_pack(name, stamp, &list)?,
-                Err(why) => warn!("{why:#}; run `bftfs-node backup verify`"),
+        for files in new.into_values() {
+            if let Some(list) = writer.mend(&files, recheck)? {
+                self.add_pack(files.hash, &list)?;
             }
         }
         let packs = &mut self.head.packs;
-        let is_whole = packs.values().all(|pack| pack.stamp.is_some() || pack.needed == 0);
+        let is_whole = packs.values().all(|pack| pack.stamps.is_some() || pack.needed == 0);
         ensure!(is_whole, Outdated("blocks of the last backup are gone"));
-        packs.retain(|_, pack| pack.stamp.is_some());
+        packs.retain(|_, pack| pack.stamps.is_some());
         let present: u64 = packs.values().map(|pack| pack.entries).sum();
         ensure!(self.head.entries <= 2 * present, Outdated("most known blocks were pruned"));
         Ok(self)
     }
 
-    fn add_pack(&mut self, name: String, stamp: Stamp, list: &[Place]) -> anyhow::Result<()> {
-        let pack = Pack { name, stamp: Some(stamp), ..Pack::default() };
-        self.head.packs.insert(self.head.next, pack);
+    fn add_pack(&mut self, hash: String, list: &List) -> anyhow::Result<()> {
+        let (number, kind) = (self.head.next, list.kind());
+        let mut pack = Pack { hash, kind, ..Pack::default() };
+        pack.stamps = pack.stamps_in(&self.folder);
+        self.head.packs.insert(number, pack);
         self.head.next += 1;
-        for place in list {
+        for place in list.places(number).filter(|place| place.len > 0) {
             let known = self.entry(&place.digest)?;
-            if known.and_then(|known| self.read_at(place.digest, known)).is_none() {
-                let entry = self.relocate(known, (place.pack, place.at, place.len));
+            let stays = |known: Entry| match self.head.packs.get(&known.pack) {
+                // One copy does not take the place of two.
+                Some(from) if from.kind > kind => from.stamps.is_some() || known.count > 0,
+                Some(from) if from.kind == kind => self.read_at(place.digest, known).is_some(),
+                _ => false,
+            };
+            if !known.is_some_and(stays) {
+                let entry = self.relocate(known, (number, place.at, place.len), kind);
                 self.records.set(&place.digest.0, &Record::Block(entry))?;
             }
         }
@@ -182,22 +206,27 @@ impl Catalog {
     }
 
     /// Accounts for a block at a new place, and returns its entry.
-    fn relocate(&mut self, known: Option<Entry>, (pack, at, len): (usize, u64, u32)) -> Entry {
+    fn relocate(
+        &mut self,
+        known: Option<Entry>,
+        (pack, at, len): (usize, u64, u32),
+        kind: Kind,
+    ) -> Entry {
         let count = known.map_or(0, |known| known.count);
         self.head.entries += u64::from(known.is_none());
         if let Some(from) = known.and_then(|known| self.head.packs.get_mut(&known.pack)) {
             from.entries -= 1;
             from.needed -= count.min(1);
         }
-        let to = self.head.packs.entry(pack).or_default();
+        let to = self.head.packs.entry(pack).or_insert_with(|| Pack { kind, ..Pack::default() });
         to.entries += 1;
         to.needed += count.min(1);
         Entry { pack, at, len, count }
     }
 
     fn read_at(&self, digest: Digest, Entry { pack, at, len, .. }: Entry) -> Option<Bytes> {
-        let name = &self.head.packs.get(&pack).filter(|pack| pack.stamp.is_some())?.name;
-        read_block(&self.folder, name, &Place { digest, pack, at, len }).ok()
+        let files = self.head.packs.get(&pack).filter(|pack| pack.stamps.is_some())?.files();
+        files.read(&self.folder, &Place { digest, pack, at, len }).ok()
     }
 
     /// Reads a page if it is counted. A tree has each page once, so it is then of the old tree,
@@ -217,24 +246,24 @@ impl Catalog {
         self.head.bytes
     }
 
-    /// Counts a block once more. If no pack has it, or with `recheck` no intact copy, `copy` writes
-    /// it and returns the index of the new pack and the offset.
+    /// Counts a block once more. If no pack for its kind has it, or with `recheck` no intact copy,
+    /// `copy` writes it and returns the number of the new pack and the offset.
     pub(super) fn add(
         &mut self,
         (digest, len): (Digest, u32),
+        kind: Kind,
         recheck: bool,
         copy: impl FnOnce() -> anyhow::Result<(usize, u64)>,
     ) -> anyhow::Result<()> {
         let known = self.entry(&digest)?;
         let is_there = |it: &Entry| {
-            self.head.packs.contains_key(&it.pack)
+            self.head.packs.get(&it.pack).is_some_and(|pack| pack.kind >= kind)
                 && (!recheck || it.count > 0 || self.read_at(digest, *it).is_some())
         };
         let mut entry = match known.filter(is_there) {
             Some(entry) => entry,
-            None => {
-                copy().map(|(new, at)| self.relocate(known, (self.head.next + new, at, len)))?
-            }
+            None => copy()
+                .map(|(new, at)| self.relocate(known, (self.head.next + new, at, len), kind))?,
         };
         if entry.count == 0 {
             self.head.packs.get_mut(&entry.pack).context(CONTRADICTS)?.needed += 1;
@@ -255,14 +284,15 @@ impl Catalog {
         Ok(self.records.set(&digest.0, &Record::Block(entry))?)
     }
 
-    /// The counts are now those of `root`, and the new packs have these names.
-    pub(super) fn save(mut self, root: Digest, new: Vec<String>) -> anyhow::Result<()> {
+    /// The counts are now those of `root`, and the new packs have these hashes.
+    pub(super) fn save(mut self, root: Digest, new: BTreeMap<usize, String>) -> anyhow::Result<()> {
         if self.head.entries < SAVED_BLOCKS_MIN {
             return Ok(());
         }
-        for name in new {
-            let pack = self.head.packs.entry(self.head.next).or_default();
-            (pack.stamp, pack.name) = (self.folder.stamp(&name), name);
+        for hash in new.into_values() {
+            let pack = self.head.packs.get_mut(&self.head.next).context(CONTRADICTS)?;
+            pack.hash = hash;
+            pack.stamps = pack.stamps_in(&self.folder);
             self.head.next += 1;
         }
         let is_new = self.head.root.replace(root).is_none();
@@ -283,27 +313,30 @@ mod tests {
     use bftfs_store::system;
 
     use super::*;
-    use crate::tools::backup::packs::PackWriter;
 
     #[test]
     fn a_list_that_decays_without_a_new_stamp_is_noticed_behind_many_others() {
         let dir = system::record::memory();
         let folder: Folder = Arc::new(system::disk(dir.path()));
-        let digest = value_digest(b"a");
+        let (digest, other) = (value_digest(b"a"), value_digest(b"b"));
         let mut catalog = Catalog::create(&folder, None).unwrap();
         // As many entries as 8 GiB of contents have.
-        let (mut many, other) = (PackWriter::new(&folder, u64::MAX), value_digest(b"b"));
-        (0..1 << 18).for_each(|_| many.add(&other, b"b").unwrap());
-        let name = &many.names[0];
-        catalog.add_pack(name.clone(), folder.stamp(name).unwrap(), &[]).unwrap();
-        PackWriter::new(&folder, 1).add(&digest, b"a").unwrap();
-        let mut catalog = catalog.follow_packs().unwrap();
-        catalog.add((digest, 1), false, || unreachable!()).unwrap();
+        let mut writer = PackWriter::new(&folder, u64::MAX);
+        for _ in 0..1 << 18 {
+            writer.add(Kind::Contents, &other, b"b").unwrap();
+        }
+        let mut many = Pack { hash: writer.hashes[&0].clone(), ..Pack::default() };
+        many.stamps = many.stamps_in(&folder);
+        (catalog.head.packs, catalog.head.next) = ([(0, many)].into(), 1);
+        PackWriter::new(&folder, 1).add(Kind::Contents, &digest, b"a").unwrap();
+        let mut catalog = catalog.follow_packs(&mut writer, false).unwrap();
+        catalog.add((digest, 1), Kind::Contents, false, || unreachable!()).unwrap();
         let pack = catalog.head.packs.get_mut(&1).unwrap();
-        let mut bytes = fs::read(dir.path().join(&pack.name)).unwrap();
+        let path = dir.path().join(pack.files().first());
+        let mut bytes = fs::read(&path).unwrap();
         bytes[10] ^= 1;
-        fs::write(dir.path().join(&pack.name), bytes).unwrap();
-        pack.stamp = folder.stamp(&pack.name);
-        assert!(catalog.follow_packs().is_err_and(|why| why.is::<Outdated>()));
+        fs::write(path, bytes).unwrap();
+        pack.stamps = pack.stamps_in(&folder);
+        assert!(catalog.follow_packs(&mut writer, false).is_err_and(|why| why.is::<Outdated>()));
     }
 }

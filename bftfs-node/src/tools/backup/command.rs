@@ -17,8 +17,9 @@ use serde::Serialize;
 use serde_json::json;
 use tracing::warn;
 
-use super::directory::Directory;
+use super::directory::{Directory, Listed};
 use super::folder::Access;
+use super::packs::Purpose;
 use super::prune::{Policy, Pruned, prune};
 use super::restore::{Restore, restore};
 use super::salvage::salvage;
@@ -27,6 +28,9 @@ use super::take::{Taken, fresh_checkpoint, previous, take};
 use super::verify::{Verdict, Verified, verify};
 use super::{catalog, extract, keeper, remote};
 use crate::tools::salvage::Wanted;
+
+/// The exit status of a command that cannot tell whether a backup is intact.
+const UNCHECKED: u8 = 2;
 
 /// The arguments of `bftfs-node backup`.
 #[derive(Args)]
@@ -141,6 +145,9 @@ struct Chosen {
     /// The backup [default: the newest]
     #[arg(long, value_name = "NAME")]
     backup: Option<String>,
+    /// Count the contents as lost that the disk or bucket refuses to give. They may be intact
+    #[arg(long)]
+    skip_refused: bool,
     #[command(flatten)]
     trust: Trust,
 }
@@ -181,34 +188,24 @@ impl Backup {
 
 /// Runs `bftfs-node backup`.
 pub(crate) fn run(backup: &Backup) -> anyhow::Result<ExitCode> {
-    let is_intact = match &backup.command {
-        None => {
-            make(backup, backup.to.as_ref().expect("it is required without a command"))?;
-            true
+    match &backup.command {
+        None => make(backup, backup.to.as_ref().expect("it is required without a command"))?,
+        Some(Command::List(common)) => return list(common),
+        Some(Command::Verify { common, name, trust }) => {
+            return check(common, name.as_deref(), trust);
         }
-        Some(Command::List(common)) => list(common)?,
-        Some(Command::Verify { common, name, trust }) => check(common, name.as_deref(), trust)?,
-        Some(Command::Extract(options)) => {
-            run_extract(options)?;
-            true
-        }
+        Some(Command::Extract(options)) => run_extract(options)?,
         Some(Command::Lost(chosen)) => return run_salvage(chosen, None),
         Some(Command::Salvage { chosen, out }) => return run_salvage(chosen, Some(out)),
-        Some(Command::Prune { common, policy }) => {
-            remove(common, policy)?;
-            true
-        }
-        Some(Command::Unlock { file, names, json }) => {
-            unlock(file, names, *json)?;
-            true
-        }
-    };
-    Ok(if is_intact { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+        Some(Command::Prune { common, policy }) => remove(common, policy)?,
+        Some(Command::Unlock { file, names, json }) => unlock(file, names, *json)?,
+    }
+    Ok(ExitCode::SUCCESS)
 }
 
 /// Runs `bftfs-node restore`.
 pub(crate) fn run_restore(paths: &Paths, me: ReplicaId, what: &Restore) -> anyhow::Result<()> {
-    let restored = restore(paths, me, what)?;
+    let restored = restore(paths, me, what, || Directory::open(&what.from, Access::Read))?;
     if what.json {
         return print_json(&restored);
     }
@@ -262,20 +259,23 @@ fn write_metrics(path: &Path, since_epoch: Duration) -> io::Result<()> {
     fs::rename(new, path)
 }
 
-/// Returns whether the files of all backups can be read.
-fn list(common: &Common) -> anyhow::Result<bool> {
-    let (backups, damages) = Directory::open(&common.dir, Access::List)?.summaries()?;
+fn list(common: &Common) -> anyhow::Result<ExitCode> {
+    let listed = Directory::open(&common.dir, Access::List)?.summaries()?;
+    let Listed { backups, damages, unchecked } = &listed;
     if common.json {
-        print_json(&json!({ "backups": backups, "damages": damages }))?;
+        print_json(&listed)?;
     } else {
         backups.iter().for_each(|Summary { name, digest, .. }| println!("{name:<28} {digest}"));
-        damages.iter().for_each(|damage| eprintln!("{damage}"));
+        damages.iter().chain(unchecked).for_each(|why| eprintln!("{why}"));
     }
-    Ok(damages.is_empty())
+    Ok(match (damages.is_empty(), unchecked.is_empty()) {
+        (false, _) => ExitCode::FAILURE,
+        (true, false) => UNCHECKED.into(),
+        (true, true) => ExitCode::SUCCESS,
+    })
 }
 
-/// Returns whether all is intact.
-fn check(common: &Common, name: Option<&str>, trust: &Trust) -> anyhow::Result<bool> {
+fn check(common: &Common, name: Option<&str>, trust: &Trust) -> anyhow::Result<ExitCode> {
     let Trust { signed_by, accept_former_keys } = trust;
     let file = ClusterFile::load(signed_by)?;
     let found = verify(&Directory::open(&common.dir, Access::Read)?, &file, name)?;
@@ -284,25 +284,28 @@ fn check(common: &Common, name: Option<&str>, trust: &Trust) -> anyhow::Result<b
     } else {
         print_verdicts(&found);
     }
-    let is_unproven = !accept_former_keys && found.backups.iter().any(Verdict::has_former_keys);
+    if found.is_damaged() {
+        return Ok(ExitCode::FAILURE);
+    }
+    ensure!(found.is_intact(), "no damage was found, but not everything could be checked");
     ensure!(
-        !(is_unproven && found.is_intact()),
+        *accept_former_keys || !found.backups.iter().any(Verdict::has_former_keys),
         "whoever has collected former keys can have forged the backups that are signed with them. \
          Name a cluster file of that time with --signed-by. Or, if these keys were destroyed, add \
          --accept-former-keys"
     );
-    Ok(found.is_intact())
+    Ok(ExitCode::SUCCESS)
 }
 
 fn print_verdicts(found: &Verified) {
     found.damages.iter().for_each(|damage| println!("{damage}"));
-    for verdict @ Verdict { name, error, .. } in &found.backups {
-        match error {
-            Some(error) => println!("{name}: CANNOT BE RESTORED: {error}"),
-            None if verdict.has_former_keys() => {
-                println!("{name}: intact, signed with former keys");
-            }
-            None => println!("{name}: intact and signed"),
+    found.unchecked.iter().for_each(|why| println!("not checked: {why}"));
+    for verdict @ Verdict { name, error, unchecked, .. } in &found.backups {
+        match (error, unchecked) {
+            (Some(why), _) => println!("{name}: CANNOT BE RESTORED: {why}"),
+            (None, Some(why)) => println!("{name}: cannot be checked: {why}"),
+            _ if verdict.has_former_keys() => println!("{name}: intact, signed with former keys"),
+            _ => println!("{name}: intact and signed"),
         }
     }
     if !found.damages.is_empty() {
@@ -329,11 +332,17 @@ fn run_extract(options: &Extract) -> anyhow::Result<()> {
 }
 
 fn run_salvage(chosen: &Chosen, archive: Option<&Path>) -> anyhow::Result<ExitCode> {
-    let Chosen { common, backup, trust: Trust { signed_by, accept_former_keys } } = chosen;
+    let Chosen { common, backup, skip_refused, trust } = chosen;
+    let Trust { signed_by, accept_former_keys } = trust;
     let dir = Directory::open(&common.dir, Access::Read)?;
     extract::with_signed(&dir, backup.as_deref(), signed_by, *accept_former_keys, |backup, _| {
         eprintln!("reading backup {}", Summary::of(backup).name);
-        salvage(backup, dir.packs()?, Wanted { archive, json: common.json })
+        salvage(
+            backup,
+            dir.packs(Purpose::Read)?,
+            *skip_refused,
+            Wanted { archive, json: common.json },
+        )
     })
 }
 
@@ -342,10 +351,11 @@ fn remove(common: &Common, policy: &Policy) -> anyhow::Result<()> {
     let access = if policy.dry_run { Access::Read } else { Access::Change };
     let pruned =
         keeper::pruning(&common.dir, || prune(&Directory::open(&common.dir, access)?, policy))?;
+    pruned.warnings.iter().for_each(|warning| warn!("{warning}"));
     if common.json {
         return print_json(&pruned);
     }
-    let Pruned { removed, kept, freed_bytes } = pruned;
+    let Pruned { removed, kept, freed_bytes, .. } = pruned;
     let verb = if policy.dry_run { "would remove" } else { "removed" };
     removed.iter().for_each(|name| println!("{verb} {name}"));
     println!("backups kept: {}; freed: {}", kept.len(), HumanBytes(freed_bytes));

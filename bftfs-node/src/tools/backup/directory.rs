@@ -1,21 +1,35 @@
-//! A directory of backups, and the small file that makes each backup.
+//! A directory of backups, and the small file that makes each backup. It has a second copy.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, anyhow, ensure};
 use bftfs_node_server::certified::Certified;
 use bftfs_proto::codec;
+use serde::Serialize;
 
-use super::folder::{Access, Folders};
-use super::packs::{PACK_BYTES, PackWriter, Packs};
+use super::folder::{Access, Folders, write_file};
+use super::packs::{PACK_BYTES, PackWriter, Packs, Purpose};
 use super::summary::{Summary, name_of};
+use super::unchecked::{Unchecked, any_copy, is_unchecked};
 use super::{address, local, remote};
 
 const MAGIC: [u8; 8] = *b"bftfs-BK";
 const VERSION: u32 = 1;
 /// Maximum size of the file of a backup: enough for 40,000 changes of the largest cluster.
 const FILE_BYTES_MAX: u64 = 64 << 20;
+/// The end of the name of a backup's second file. Earlier releases ignore such a name.
+const COPY: &str = ".copy";
+
+/// The backups whose files can be read, and why the others cannot.
+#[derive(Debug, Default, Serialize)]
+pub(super) struct Listed {
+    pub(super) backups: Vec<Summary>,
+    pub(super) damages: Vec<String>,
+    /// These may be intact.
+    pub(super) unchecked: Vec<String>,
+}
 
 /// An open and locked directory of backups.
 #[derive(Debug)]
@@ -44,17 +58,54 @@ impl Directory {
         outcome
     }
 
-    /// The names of the backups, the oldest first.
+    /// The names of the backups, the oldest first. A cluster that has gone back uses its batches
+    /// again, so the time decides.
     pub(super) fn names(&self) -> anyhow::Result<Vec<String>> {
-        let with_seq = |name: String| {
+        let with_order = |file: String| {
+            let name = file.strip_suffix(COPY).unwrap_or(&file);
             let (time, seq) = name.split_once('-')?;
             let is_time = time.bytes().all(|byte| b"0123456789TZ".contains(&byte));
-            Some((seq.parse::<u64>().ok().filter(|_| is_time)?, name))
+            Some((time.to_owned(), seq.parse::<u64>().ok().filter(|_| is_time)?, name.to_owned()))
         };
-        let mut names: Vec<_> =
-            self.folders.backups.names()?.into_iter().filter_map(with_seq).collect();
-        names.sort();
-        Ok(names.into_iter().map(|(_, name)| name).collect())
+        let names: BTreeSet<_> =
+            self.folders.backups.names()?.into_iter().filter_map(with_order).collect();
+        Ok(names.into_iter().map(|(_, _, name)| name).collect())
+    }
+
+    /// The files that a backup has, as of the last listing.
+    pub(super) fn files_of(&self, name: &str) -> Vec<String> {
+        let mut files = both_files(name).to_vec();
+        files.retain(|file| self.folders.backups.stamp(file).is_some());
+        files
+    }
+
+    /// The backups that an earlier release has pruned. It leaves their second files, but takes
+    /// blocks from the packs that it knows, and keeps the newest backup unless that is named.
+    pub(super) fn leftovers(&self, packs: Option<&Packs>) -> anyhow::Result<Vec<String>> {
+        let mut lone = self.names()?;
+        lone.pop();
+        lone.retain(|name| self.folders.backups.stamp(name).is_none());
+        if lone.is_empty() {
+            return Ok(lone);
+        }
+        let Some(packs) = packs else { return self.leftovers(Some(&self.packs(Purpose::Read)?)) };
+        lone.retain(|name| {
+            let (Ok(backup), mut is_gone) = (self.read(name), false) else { return false };
+            let walked = packs.each_block(backup.root.service, |digest, _| {
+                let places = packs.places(&digest)?;
+                let mut files = places.iter().map(|place| &packs.all[place.pack].files);
+                is_gone = !files.any(|files| files.names.contains(&files.first()));
+                if is_gone { Err(packs.missing(&digest)) } else { Ok(()) }
+            });
+            is_gone && walked.is_err_and(|why| !is_unchecked(&why))
+        });
+        self.if_reachable(Ok(lone))
+    }
+
+    /// The names without the [`Self::leftovers`].
+    pub(super) fn kept_names(&self, packs: Option<&Packs>) -> anyhow::Result<Vec<String>> {
+        let leftovers = self.leftovers(packs)?;
+        Ok(self.names()?.into_iter().filter(|name| !leftovers.contains(name)).collect())
     }
 
     /// The backup of this name, or else the newest one.
@@ -69,61 +120,99 @@ impl Directory {
         })
     }
 
-    /// Reads the file of a backup. Its signatures are not checked.
+    /// Reads an intact file of a backup. Its signatures are not checked.
     pub(super) fn read(&self, name: &str) -> anyhow::Result<Certified> {
+        let gone = || anyhow!("{} is gone", self.folders.backups.shown(name));
+        any_copy(self.files_of(name), |file| self.read_file(name, &file))
+            .map_err(|why| why.unwrap_or_else(gone))
+    }
+
+    pub(super) fn read_file(&self, name: &str, file: &str) -> anyhow::Result<Certified> {
         let read = || {
-            let len = self.folders.backups.size(name)?;
+            let len = self.folders.backups.size(file)?;
             ensure!(len <= FILE_BYTES_MAX, "it is too long");
-            let backup = decode(&self.folders.backups.read(name, 0, usize::try_from(len)?)?)?;
+            let backup = decode(&self.folders.backups.read(file, 0, usize::try_from(len)?)?)?;
             // Otherwise an old backup could pass for a new one.
             ensure!(name_of(&backup) == name, "it was renamed from {}", name_of(&backup));
             Ok(backup)
         };
-        read().with_context(|| format!("{} cannot be used", self.folders.backups.shown(name)))
+        read().with_context(|| format!("{} cannot be used", self.folders.backups.shown(file)))
     }
 
-    /// The backups whose files can be read, and why the others cannot.
-    pub(super) fn summaries(&self) -> anyhow::Result<(Vec<Summary>, Vec<String>)> {
-        let (mut backups, mut damages) = (Vec::new(), Vec::new());
-        for name in self.names()? {
+    pub(super) fn summaries(&self) -> anyhow::Result<Listed> {
+        let (mut listed, mut failures) = (Listed::default(), Vec::new());
+        for name in self.kept_names(None)? {
             match self.read(&name) {
-                Ok(backup) => backups.push(Summary::of(&backup)),
-                Err(error) => damages.push((name, format!("{error:#}"))),
+                Ok(backup) => listed.backups.push(Summary::of(&backup)),
+                Err(why) => failures.push((name, why)),
             }
         }
-        if !damages.is_empty() {
-            // In a bucket, no lock keeps `prune` away.
-            let left = self.names()?;
-            damages.retain(|(name, _)| left.contains(name));
+        // In a bucket, no lock keeps `prune` away.
+        let left = if failures.is_empty() { Vec::new() } else { self.names()? };
+        for (_, why) in failures.iter().filter(|(name, _)| left.contains(name)) {
+            let Listed { damages, unchecked, .. } = &mut listed;
+            if is_unchecked(why) { unchecked } else { damages }.push(format!("{why:#}"));
         }
-        self.if_reachable(Ok((backups, damages.into_iter().map(|(_, why)| why).collect())))
+        self.if_reachable(Ok(listed))
     }
 
-    /// Makes a backup of blocks that are in the packs.
+    /// Makes a backup of blocks that are in the packs. Returns the size of its files.
     pub(super) fn add(&self, backup: &Certified) -> io::Result<u64> {
         // Also the names of packs that a killed command has written.
         self.folders.packs.confirm_names()?;
-        let (mut file, bytes) = (self.folders.backups.clone().begin()?, encode(backup));
-        file.append(&bytes)?;
-        file.finish(&name_of(backup))?;
-        self.folders.backups.sync_names()?;
-        Ok(bytes.len() as u64)
+        self.write(backup, &both_files(&name_of(backup)))
+    }
+
+    /// Writes the files that backups lack, and with `recheck` the damaged ones. Returns their size.
+    pub(super) fn mend(&self, recheck: bool) -> anyhow::Result<u64> {
+        let mut bytes = 0;
+        for name in self.kept_names(None)? {
+            let (present, mut lacking) = (self.files_of(&name), both_files(&name).to_vec());
+            let is_damaged = |file| self.read_file(&name, file).is_err_and(|it| !is_unchecked(&it));
+            lacking.retain(|file| !present.contains(file));
+            lacking.extend(present.iter().filter(|file| recheck && is_damaged(file)).cloned());
+            if !lacking.is_empty()
+                && let Ok(backup) = self.read(&name)
+            {
+                bytes += self.write(&backup, &lacking)?;
+            }
+        }
+        self.if_reachable(Ok(bytes))
+    }
+
+    /// Each is durable before the next, so that only a loss leaves the second file alone.
+    fn write(&self, backup: &Certified, files: &[String]) -> io::Result<u64> {
+        let bytes = encode(backup);
+        for file in files {
+            write_file(&self.folders.backups, file, &bytes)?;
+            self.folders.backups.sync_names()?;
+        }
+        Ok((files.len() * bytes.len()) as u64)
     }
 
     /// Removes backups, durably, but not their blocks.
     pub(super) fn remove(&self, names: &[String]) -> io::Result<()> {
-        names.iter().try_for_each(|name| self.folders.backups.remove(name))?;
-        self.folders.backups.sync_names()
+        let folder = &self.folders.backups;
+        for suffix in [COPY, ""] {
+            let files = names.iter().map(|name| format!("{name}{suffix}"));
+            files.filter(|it| folder.stamp(it).is_some()).try_for_each(|it| folder.remove(&it))?;
+            folder.sync_names()?;
+        }
+        Ok(())
     }
 
     /// Reads the lists of all packs.
-    pub(super) fn packs(&self) -> anyhow::Result<Packs> {
-        Packs::open(&self.folders.packs)
+    pub(super) fn packs(&self, purpose: Purpose) -> anyhow::Result<Packs> {
+        Packs::open(&self.folders.packs, purpose)
     }
 
     pub(super) fn writer(&self) -> PackWriter {
         PackWriter::new(&self.folders.packs, self.pack_bytes)
     }
+}
+
+fn both_files(name: &str) -> [String; 2] {
+    [name.to_owned(), format!("{name}{COPY}")]
 }
 
 pub(super) fn encode(backup: &Certified) -> Vec<u8> {
@@ -140,7 +229,9 @@ fn decode(bytes: &[u8]) -> anyhow::Result<Certified> {
     let version = u32::from_le_bytes(*version);
     ensure!(
         version == VERSION,
-        "it has format {version}, and this program knows format {VERSION}: use a later one"
+        Unchecked(format!(
+            "it has format {version}, and this program knows format {VERSION}: use a later one"
+        ))
     );
     codec::decode(payload).context("it is malformed")
 }

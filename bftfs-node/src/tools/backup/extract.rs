@@ -18,6 +18,7 @@ use bftfs_net::ClusterFile;
 use bftfs_node_server::certified::{Certified, Signers};
 
 use super::directory::Directory;
+use super::packs::Purpose;
 use super::summary::{Summary, former_keys};
 use crate::tools::unwind;
 
@@ -33,7 +34,8 @@ pub(super) fn open(
     accept_former_keys: bool,
 ) -> anyhow::Result<Files> {
     with_signed(dir, name, signed_by, accept_former_keys, |backup, signed| {
-        Files::open(Summary::of(backup), backup.root.service, dir.packs()?, !signed.former_keys)
+        let packs = dir.packs(Purpose::Read)?;
+        Files::open(Summary::of(backup), backup.root.service, packs, !signed.former_keys)
     })
 }
 

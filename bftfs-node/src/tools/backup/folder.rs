@@ -49,11 +49,15 @@ pub(super) trait FolderCalls: Debug + Send + Sync {
     fn stamp(&self, name: &str) -> Option<Stamp>;
     /// Fails unless it is a file that can be read without waiting for ever.
     fn size(&self, name: &str) -> anyhow::Result<u64>;
-    /// Reads exactly `len` bytes.
+    /// Reads exactly `len` bytes. [`super::unchecked::is_refusal`] tells what an error means.
     fn read(&self, name: &str, at: u64, len: usize) -> io::Result<Bytes>;
     /// Begins a file. There is one at a time.
     fn begin(self: Arc<Self>) -> io::Result<Box<dyn NewFile>>;
     fn remove(&self, name: &str) -> io::Result<()>;
+    /// Removes the files of the pack of this name.
+    fn remove_pack(&self, _pack: &str, files: &[String]) -> io::Result<()> {
+        files.iter().try_for_each(|file| self.remove(file))
+    }
     /// Removes what a killed command has begun.
     fn remove_unfinished(&self) -> io::Result<()>;
     /// Makes the names durable.
@@ -74,6 +78,13 @@ pub(super) trait FolderCalls: Debug + Send + Sync {
     fn is_remote(&self) -> bool {
         false
     }
+}
+
+/// Writes a whole file, in place of any other of this name.
+pub(super) fn write_file(folder: &Folder, name: &str, bytes: &[u8]) -> io::Result<()> {
+    let mut file = folder.clone().begin()?;
+    file.append(bytes)?;
+    file.finish(name)
 }
 
 /// A file that has no name yet.

@@ -1,226 +1,341 @@
-//! The packs in which backups keep their blocks.
-//!
-//! ```text
-//! blocks     one after the other
-//! list       for each: digest 32, length 4
-//! count   4  of the blocks
-//! ```
-//! A pack is named by the hash of its list and count, so no byte can change unnoticed.
+//! The packs in which backups keep their blocks, and the index with which commands read them.
 
+mod files;
+mod list;
 mod rebuild;
 mod remains;
+mod write;
 
-use std::io;
+use std::cmp::Reverse;
+use std::sync::OnceLock;
 
-use anyhow::{Context as _, anyhow, ensure};
+use anyhow::anyhow;
 use bftfs_state::{
-    Block, Children, Digest, MAX_VALUE, OpenError, Source, block_children, is_block, value_digest,
+    Block, Children, Digest, OpenError, Source, block_children, keyed_children, value_digest,
 };
-use bytes::{Buf as _, Bytes};
+use bytes::Bytes;
 use parking_lot::Mutex;
 use tracing::warn;
 
+pub(super) use self::files::{Fault, PackFiles, read_block, read_whole};
+pub(super) use self::list::{Kind, List, Place};
 use self::rebuild::Rebuilt;
-use super::folder::{Folder, NewFile};
+pub(super) use self::write::PackWriter;
+use super::folder::Folder;
+use super::unchecked::{Unchecked, any_copy, is_unchecked};
 use crate::tools::scratch::{Scratch, ScratchError};
 use crate::tools::unwind;
 
-/// Size at which a pack is full, in bytes.
+/// Size at which a pack of contents is full, in bytes.
 pub(super) const PACK_BYTES: u64 = 64 << 20;
-const SUFFIX: &str = ".pack";
-/// Size of an entry of the list, in bytes.
-const LISTED: usize = 36;
-/// Maximum number of blocks in a pack.
-const BLOCKS_MAX: usize = 1 << 18;
-/// Size at which the write buffer is written, in bytes.
-const BUFFER_BYTES: usize = 1 << 20;
 
-const DAMAGED: &str = "its list is damaged or was altered";
+/// Why a command opens the packs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Purpose {
+    /// It reads one copy of each list.
+    Read,
+    /// It reads both.
+    Verify,
+    /// The same, in bounded memory: it runs unattended, beside a replica.
+    Prune,
+}
 
-/// A copy of a block.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Place {
-    pub(super) digest: Digest,
-    /// An index into [`Packs::names`].
-    pub(super) pack: usize,
-    pub(super) at: u64,
-    pub(super) len: u32,
+/// What a command knows of a pack.
+#[derive(Debug)]
+pub(super) struct Pack {
+    pub(super) files: PackFiles,
+    pub(super) kind: Kind,
+    /// The size of its known blocks.
+    pub(super) bytes: u64,
+    /// The files whose lists cannot be used.
+    pub(super) faults: Vec<Fault>,
+    /// The size of a file with its blocks. `None` without a list: blocks were then searched for.
+    pub(super) size: Option<u64>,
+    /// Why the place has refused one of its files.
+    refusal: OnceLock<String>,
+    is_intact: OnceLock<bool>,
+    is_cached: OnceLock<()>,
+}
+
+impl Pack {
+    pub(super) fn refusal(&self) -> Option<&str> {
+        self.refusal.get().map(String::as_str)
+    }
+
+    /// Whether no file has shown an intact end, so that any block may be missing.
+    pub(super) fn is_doubtful(&self) -> bool {
+        self.files.with_blocks().all(|name| self.faults.iter().any(|(bad, _)| bad == name))
+    }
+
+    fn note(&self, why: &anyhow::Error) {
+        if is_unchecked(why) {
+            self.refusal.get_or_init(|| format!("{why:#}"));
+        }
+    }
 }
 
 /// The packs of a directory, as their lists describe them.
 #[derive(Debug)]
 pub(super) struct Packs {
     pub(super) folder: Folder,
-    pub(super) names: Vec<String>,
-    /// Pack, offset and length by [`key`]. The first copy of a block also has the number of copies.
+    /// By the numbers that a [`Place`] has.
+    pub(super) all: Vec<Pack>,
+    purpose: Purpose,
+    /// Pack, offset and length by [`key`]. The first place of a block also has their number.
     places: Scratch<((usize, u64, u32), u64)>,
-    /// The size of all copies.
-    pub(super) bytes: u64,
-    /// Packs whose lists cannot be used, each with the reason.
-    pub(super) unusable: Vec<(String, String)>,
-    /// What was found in such packs, by their names. These are also in `names`.
+    /// What was found in packs without a list, by their hashes.
     rebuilt: Scratch<Rebuilt>,
     /// A part of one of them could not be read, perhaps only for now.
     pub(super) has_holes: bool,
-    /// The pages that were read from a bucket. A command goes through them several times.
-    pages: Mutex<Scratch<Bytes>>,
+    /// A pack whose blocks are unknown because of a refusal.
+    hidden: Option<usize>,
+    /// The metadata that was read from a bucket. A command goes through it several times.
+    cache: Mutex<Scratch<Bytes>>,
 }
 
 fn key(digest: &Digest, copy: u64) -> Vec<u8> {
     [&digest.0[..], &copy.to_be_bytes()].concat()
 }
 
+impl Purpose {
+    pub(super) fn scratch<V>(self) -> Scratch<V>
+    where
+        V: serde::Serialize + serde::de::DeserializeOwned + 'static,
+    {
+        if self == Self::Prune { Scratch::bounded() } else { Scratch::new() }
+    }
+}
+
 impl Packs {
-    pub(super) fn open(folder: &Folder) -> anyhow::Result<Self> {
-        let (names, places, unusable) = (Vec::new(), Scratch::new(), Vec::new());
-        let (rebuilt, pages) = (Scratch::new(), Mutex::new(Scratch::new()));
+    pub(super) fn open(folder: &Folder, purpose: Purpose) -> anyhow::Result<Self> {
         let mut packs = Self {
             folder: folder.clone(),
-            names,
-            places,
-            bytes: 0,
-            unusable,
-            rebuilt,
+            all: Vec::new(),
+            purpose,
+            places: purpose.scratch(),
+            rebuilt: purpose.scratch(),
             has_holes: false,
-            pages,
+            hidden: None,
+            cache: Mutex::new(purpose.scratch()),
         };
-        for name in pack_names(folder)? {
-            match read_list(folder, &name, packs.names.len()) {
-                Ok(list) => {
-                    list.into_iter().try_for_each(|place| packs.add(place))?;
-                    packs.names.push(name);
-                }
-                Err(why) => {
-                    packs.add_rebuilt(&name)?;
-                    packs.unusable.push((name, format!("{why:#}")));
-                }
-            }
-        }
-        folder.check_reachable()?;
+        PackFiles::all(folder)?.into_iter().try_for_each(|files| packs.add_pack(files))?;
         Ok(packs)
     }
 
-    fn add_rebuilt(&mut self, name: &str) -> anyhow::Result<()> {
-        self.folder.check_reachable()?;
-        let (found, has_holes) = remains::find_blocks(&self.folder, name);
-        if found.is_empty() {
-            return Ok(());
+    fn add_pack(&mut self, files: PackFiles) -> anyhow::Result<()> {
+        let (list, faults) = files.read_list(&self.folder, self.purpose != Purpose::Read);
+        let mut pack = Pack {
+            files,
+            kind: Kind::Contents,
+            bytes: 0,
+            faults,
+            size: None,
+            refusal: OnceLock::new(),
+            is_intact: OnceLock::new(),
+            is_cached: OnceLock::new(),
+        };
+        pack.faults.iter().for_each(|(_, why)| pack.note(why));
+        // Bytes that were inserted may have moved the blocks.
+        let fits = |list: &&List| {
+            let is_longer = |name| self.folder.size(name).is_ok_and(|it| it > list.pack_bytes());
+            !pack.files.with_blocks().all(is_longer)
+        };
+        let (fitting, number) = (list.as_ref().filter(fits), self.all.len());
+        if let Some(list) = fitting {
+            (pack.kind, pack.size) = (list.kind(), Some(list.pack_bytes()));
+        } else if pack.files.with_blocks().next().is_some() {
+            self.rebuild(&pack, list.as_ref())?;
+            self.hidden = self.hidden.or_else(|| pack.refusal().map(|_| number));
         }
-        self.has_holes |= has_holes;
-        warn!(
-            "the list of {} is damaged: using the blocks that were found",
-            self.folder.shown(name)
-        );
-        self.rebuilt.set(name.as_bytes(), &found)?;
-        self.names.push(name.to_owned());
-        Ok(self.list(self.names.len() - 1)?.into_iter().try_for_each(|place| self.add(place))?)
+        self.folder.check_reachable()?;
+        self.all.push(pack);
+        let places =
+            fitting.map_or_else(|| self.list(number), |it| Ok(it.places(number).collect()));
+        Ok(places?.into_iter().try_for_each(|place| self.add(place))?)
     }
 
-    pub(super) fn is_rebuilt(&self, name: &str) -> Result<bool, ScratchError> {
-        Ok(self.rebuilt.get(name.as_bytes())?.is_some())
+    fn rebuild(&mut self, pack: &Pack, list: Option<&List>) -> anyhow::Result<()> {
+        self.folder.check_reachable()?;
+        let mut found = Rebuilt::new();
+        for place in list.iter().flat_map(|list| list.places(0)) {
+            let at = usize::try_from(place.at)?;
+            let is_there = pack.files.read(&self.folder, &place).inspect_err(|it| pack.note(it));
+            found.extend(is_there.ok().map(|bytes| (place.digest, at..at + bytes.len())));
+        }
+        for name in pack.files.with_blocks() {
+            match remains::find_blocks(&self.folder, name) {
+                Ok((blocks, has_holes)) if !blocks.is_empty() => {
+                    let shown = self.folder.shown(name);
+                    warn!("the list of {shown} is damaged: using the blocks that were found");
+                    self.has_holes |= has_holes;
+                    found.extend(blocks);
+                }
+                Ok(_) => {}
+                Err(why) => pack.note(&why),
+            }
+        }
+        found.sort_by_key(|(digest, at)| (at.start, *digest));
+        found.dedup();
+        Ok(self.rebuilt.set(pack.files.hash.as_bytes(), &found)?)
     }
 
     fn add(&mut self, Place { digest, pack, at, len }: Place) -> Result<(), ScratchError> {
+        self.all[pack].bytes += u64::from(len);
+        // No tree has an empty block, and many packs do.
+        if len == 0 {
+            return Ok(());
+        }
         let place = (pack, at, len);
         let (first, copies) = self.places.get(&key(&digest, 0))?.unwrap_or((place, 0));
         if copies > 0 {
             self.places.set(&key(&digest, copies), &(place, 0))?;
         }
-        self.bytes += u64::from(len);
         self.places.set(&key(&digest, 0), &(first, copies + 1))
     }
 
-    /// The copies of a block. There are several after damage, or after a `prune` that was killed.
-    pub(super) fn copies(&self, digest: &Digest) -> Result<Vec<Place>, ScratchError> {
-        let (mut copies, mut count) = (Vec::new(), 1);
-        while (copies.len() as u64) < count
+    /// The places of a block, those in packs of metadata first. There are several after damage, an
+    /// upgrade, or a `prune` that was killed.
+    pub(super) fn places(&self, digest: &Digest) -> Result<Vec<Place>, ScratchError> {
+        let (mut places, mut count) = (Vec::new(), 1);
+        while (places.len() as u64) < count
             && let Some(((pack, at, len), all)) =
-                self.places.get(&key(digest, copies.len() as u64))?
+                self.places.get(&key(digest, places.len() as u64))?
         {
-            copies.push(Place { digest: *digest, pack, at, len });
+            places.push(Place { digest: *digest, pack, at, len });
             count = count.max(all);
         }
-        Ok(copies)
+        places.sort_by_key(|place| Reverse(self.all[place.pack].kind));
+        Ok(places)
     }
 
-    /// The blocks of a pack, in their order on the disk.
-    pub(super) fn list(&self, pack: usize) -> anyhow::Result<Vec<Place>> {
-        let Some(found) = self.rebuilt.get(self.names[pack].as_bytes())? else {
-            return read_list(&self.folder, &self.names[pack], pack);
-        };
+    /// The known blocks of a pack, in their order on the disk.
+    pub(super) fn list(&self, number: usize) -> anyhow::Result<Vec<Place>> {
+        let pack = &self.all[number];
+        if pack.size.is_some() {
+            let (list, faults) = pack.files.read_list(&self.folder, false);
+            let why = || faults.into_iter().next().expect("each file has a list or a fault").1;
+            return Ok(list.ok_or_else(why)?.places(number).collect());
+        }
+        let found = self.rebuilt.get(pack.files.hash.as_bytes())?.unwrap_or_default();
         let places = found.into_iter().map(|(digest, at)| {
-            Ok(Place { digest, pack, at: at.start as u64, len: at.len().try_into()? })
+            Ok(Place { digest, pack: number, at: at.start as u64, len: at.len().try_into()? })
         });
         places.collect()
     }
 
-    /// Reads a copy and verifies it.
+    /// Whether a pack of metadata has both its files, without damage. Reads them once.
+    pub(super) fn has_two_intact_files(&self, number: usize) -> bool {
+        let pack = &self.all[number];
+        let Some(size) = pack.size.filter(|_| pack.kind == Kind::Metadata) else { return false };
+        *pack.is_intact.get_or_init(|| {
+            let read =
+                |name: &&str| read_whole(&self.folder, name, size).map_err(|it| pack.note(&it));
+            pack.files.with_blocks().filter(|name| read(name).is_ok()).count() == 2
+        })
+    }
+
+    /// Reads a block in one pack, and verifies it.
     pub(super) fn read_at(&self, place: &Place) -> anyhow::Result<Bytes> {
-        read_block(&self.folder, &self.names[place.pack], place)
+        let pack = &self.all[place.pack];
+        let read = |name| read_block(&self.folder, name, place).inspect_err(|why| pack.note(why));
+        any_copy(pack.files.with_blocks(), read).map_err(|why| why.expect("a file has the block"))
     }
 
     /// Reads an intact copy of a block.
     pub(super) fn read(&self, digest: &Digest) -> anyhow::Result<Bytes> {
-        if let Some(page) = self.pages.lock().get(&digest.0)? {
-            return Ok(page);
+        if let Some(bytes) = self.cache.lock().get(&digest.0)? {
+            return Ok(bytes);
         }
-        let bytes = self.read_any(digest)?;
+        let places = self.places(digest)?;
+        if let Some(first) = places.first()
+            && self.cache_pack(&self.all[first.pack])?
+        {
+            return self.read(digest);
+        }
+        let bytes = any_copy(&places, |place| self.read_at(place)).map_err(|why| match why {
+            Some(why) if self.hidden.is_none() || is_unchecked(&why) => why,
+            _ => self.missing(digest),
+        })?;
         if self.folder.is_remote() && value_digest(&bytes) != *digest {
-            self.pages.lock().set(&digest.0, &bytes)?;
+            self.cache.lock().set(&digest.0, &bytes)?;
         }
         Ok(bytes)
     }
 
-    fn read_any(&self, digest: &Digest) -> anyhow::Result<Bytes> {
-        let mut failure = None;
-        for place in &self.copies(digest)? {
-            match self.read_at(place) {
-                Ok(bytes) => return Ok(bytes),
-                Err(error) => failure = Some(error),
-            }
+    /// Fetches a pack of metadata from a bucket with one request. Returns whether it has tried.
+    fn cache_pack(&self, pack: &Pack) -> Result<bool, ScratchError> {
+        let is_due = pack.kind == Kind::Metadata && self.folder.is_remote();
+        let Some(size) = pack.size.filter(|_| is_due && pack.is_cached.set(()).is_ok()) else {
+            return Ok(false);
+        };
+        let read = |name| read_whole(&self.folder, name, size).inspect_err(|why| pack.note(why));
+        for (place, bytes) in any_copy(pack.files.with_blocks(), read).unwrap_or_default() {
+            self.cache.lock().set(&place.digest.0, &bytes)?;
         }
-        Err(failure.unwrap_or_else(|| self.missing(digest)))
+        Ok(true)
     }
 
-    /// The error for a block of which there is no copy.
+    /// The error for a block of which no intact copy is known.
     pub(super) fn missing(&self, digest: &Digest) -> anyhow::Error {
-        match self.unusable.first() {
-            Some((_, why)) => anyhow!("block {digest} is missing, and {why}"),
+        if let Some(why) = self.hidden.and_then(|number| self.all[number].refusal()) {
+            return Unchecked(format!("block {digest} was not found, and {why}")).into();
+        }
+        match self.all.iter().filter(|pack| pack.size.is_none()).find_map(|it| it.faults.first()) {
+            Some((_, why)) => anyhow!("block {digest} is missing, and {why:#}"),
             None => anyhow!("block {digest} is missing"),
         }
     }
 
-    /// The blocks of a tree that are not in `seen`, in the order of the keys. Adds them to `seen`.
-    /// Reads only pages.
-    pub(super) fn blocks_of(
+    /// Visits the blocks of a tree in the order of the keys, and reads only pages. It leaves out
+    /// what is below a page for which `visit` returns false.
+    pub(super) fn walk(
         &self,
         root: Digest,
-        seen: &mut Scratch<()>,
-    ) -> impl Iterator<Item = anyhow::Result<Digest>> {
-        let mut ahead = vec![(root, true)];
-        let mut next = move || {
-            while let Some((digest, is_page)) = ahead.pop() {
-                if !seen.insert(&digest.0)? {
-                    continue;
-                }
-                if is_page {
-                    let children = block_children(&digest, &self.read(&digest)?)?;
-                    let are_pages = matches!(children, Children::Pages(_));
-                    ahead.extend(
-                        children.into_digests().into_iter().rev().map(|it| (it, are_pages)),
-                    );
-                }
-                return Ok(Some(digest));
+        mut visit: impl FnMut(Digest, Kind) -> anyhow::Result<bool>,
+    ) -> anyhow::Result<()> {
+        let mut ahead = vec![root];
+        while let Some(page) = ahead.pop() {
+            if !visit(page, Kind::Metadata)? {
+                continue;
             }
-            Ok(None)
-        };
-        std::iter::from_fn(move || next().transpose())
+            let bytes = self.read(&page)?;
+            if let Children::Pages(pages) = block_children(&page, &bytes)? {
+                ahead.extend(pages.into_iter().rev());
+                continue;
+            }
+            for (key, value) in keyed_children(page, &bytes) {
+                visit(value, Kind::of_value(key))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Visits each block of a tree once.
+    pub(super) fn each_block(
+        &self,
+        root: Digest,
+        mut visit: impl FnMut(Digest, Kind) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        let mut seen = self.purpose.scratch();
+        self.walk(root, |digest, kind| {
+            let is_new = seen.insert(&digest.0)?;
+            is_new.then(|| visit(digest, kind)).transpose().map(|_| is_new)
+        })
+    }
+
+    /// The first place of a block.
+    pub(super) fn place(&self, digest: &Digest) -> anyhow::Result<Place> {
+        self.places(digest)?.first().copied().ok_or_else(|| self.missing(digest))
     }
 }
 
 impl Source for Packs {
     fn get(&self, digest: &Digest) -> Option<Bytes> {
-        self.read(digest).ok()
+        match self.read(digest) {
+            // The tree would take the block for lost.
+            Err(why) if is_unchecked(&why) => unwind::throw(why),
+            other => other.ok(),
+        }
     }
 
     fn keep(&self, _: &Block) {
@@ -233,135 +348,5 @@ impl Source for Packs {
             _ => None,
         };
         unwind::throw(why.unwrap_or_else(|| error.into()))
-    }
-}
-
-/// Reads a block in the pack of this name, and verifies it.
-pub(super) fn read_block(folder: &Folder, name: &str, place: &Place) -> anyhow::Result<Bytes> {
-    let read = folder.read(name, place.at, place.len as usize);
-    let which = || format!("block {} in {}", place.digest, folder.shown(name));
-    let bytes = read.with_context(|| format!("{} cannot be read", which()))?;
-    ensure!(is_block(&place.digest, &bytes), "{} is damaged or was altered", which());
-    Ok(bytes)
-}
-
-pub(super) fn pack_names(folder: &Folder) -> anyhow::Result<impl Iterator<Item = String>> {
-    Ok(folder.names()?.into_iter().filter(|name| is_pack(name)))
-}
-
-fn is_pack(name: &str) -> bool {
-    let hash = name.strip_suffix(SUFFIX).unwrap_or_default();
-    hash.len() == 64 && hash.bytes().all(|byte| byte.is_ascii_hexdigit())
-}
-
-fn name_of(list: &[u8]) -> String {
-    format!("{}{SUFFIX}", blake3::hash(list))
-}
-
-/// The blocks in the pack of this name, to which the caller gives the number `pack`.
-pub(super) fn read_list(folder: &Folder, name: &str, pack: usize) -> anyhow::Result<Vec<Place>> {
-    parse_list(folder, name, pack).with_context(|| format!("{} cannot be used", folder.shown(name)))
-}
-
-fn parse_list(folder: &Folder, name: &str, pack: usize) -> anyhow::Result<Vec<Place>> {
-    let len = folder.size(name)?;
-    let count = folder.read(name, len.checked_sub(4).context(DAMAGED)?, 4)?.get_u32_le() as usize;
-    ensure!(count <= BLOCKS_MAX, DAMAGED);
-    let list_len = count * LISTED + 4;
-    let end = len.checked_sub(list_len as u64).context(DAMAGED)?;
-    let list = folder.read(name, end, list_len)?;
-    ensure!(name_of(&list) == name, DAMAGED);
-    let (mut places, mut at) = (Vec::with_capacity(count), 0);
-    for (digest, len) in list.as_chunks().0.iter().map(parse_entry) {
-        ensure!(len as usize <= MAX_VALUE, DAMAGED);
-        places.push(Place { digest, pack, at, len });
-        at += u64::from(len);
-    }
-    ensure!(at == end, DAMAGED);
-    Ok(places)
-}
-
-fn parse_entry([digest @ .., a, b, c, d]: &[u8; LISTED]) -> (Digest, u32) {
-    (Digest(*digest), u32::from_le_bytes([*a, *b, *c, *d]))
-}
-
-/// Writes blocks to new packs.
-#[derive(Debug)]
-pub(super) struct PackWriter {
-    folder: Folder,
-    pack_bytes: u64,
-    /// The pack that is being filled, and the bytes in it.
-    file: Option<Box<dyn NewFile>>,
-    len: u64,
-    buffer: Vec<u8>,
-    list: Vec<u8>,
-    /// The packs that are complete.
-    pub(super) names: Vec<String>,
-    /// Their total size.
-    pub(super) bytes: u64,
-}
-
-impl PackWriter {
-    pub(super) fn new(folder: &Folder, pack_bytes: u64) -> Self {
-        let (buffer, list, names) = (Vec::new(), Vec::new(), Vec::new());
-        Self {
-            folder: folder.clone(),
-            pack_bytes,
-            file: None,
-            len: 0,
-            buffer,
-            list,
-            names,
-            bytes: 0,
-        }
-    }
-
-    /// Where the next block goes: an index into [`Self::names`], and the offset.
-    pub(super) fn position(&self) -> (usize, u64) {
-        (self.names.len(), self.len + self.buffer.len() as u64)
-    }
-
-    pub(super) fn add(&mut self, digest: &Digest, bytes: &[u8]) -> io::Result<()> {
-        let len = u32::try_from(bytes.len()).expect("blocks are at most a MiB");
-        self.buffer.extend_from_slice(bytes);
-        self.list.extend_from_slice(&digest.0);
-        self.list.extend_from_slice(&len.to_le_bytes());
-        let is_full = self.len + self.buffer.len() as u64 >= self.pack_bytes;
-        // The list keeps room for the empty blocks of `finish`.
-        if is_full || self.list.len() == BLOCKS_MAX / 2 * LISTED {
-            self.finish()
-        } else if self.buffer.len() >= BUFFER_BYTES {
-            self.flush().map(|file| self.file = Some(file))
-        } else {
-            Ok(())
-        }
-    }
-
-    fn flush(&mut self) -> io::Result<Box<dyn NewFile>> {
-        let mut file = self.file.take().map_or_else(|| self.folder.clone().begin(), Ok)?;
-        file.append(&self.buffer)?;
-        self.len += self.buffer.len() as u64;
-        self.buffer.clear();
-        Ok(file)
-    }
-
-    /// Completes the present pack. Its name is not durable yet.
-    pub(super) fn finish(&mut self) -> io::Result<()> {
-        let count = u32::try_from(self.list.len() / LISTED).expect("a pack has few blocks");
-        if count == 0 {
-            return Ok(());
-        }
-        self.list.extend_from_slice(&count.to_le_bytes());
-        let name = name_of(&self.list);
-        if self.folder.is_doomed(&name) {
-            // An empty block gives it another name.
-            self.list.truncate(self.list.len() - size_of_val(&count));
-            return self.add(&value_digest(&[]), &[]).and_then(|()| self.finish());
-        }
-        self.buffer.append(&mut self.list);
-        self.flush()?.finish(&name)?;
-        self.names.push(name);
-        self.bytes += std::mem::take(&mut self.len);
-        Ok(())
     }
 }

@@ -23,14 +23,13 @@ use serde::Serialize;
 use tracing::warn;
 
 use super::directory::Directory;
-use super::folder::Access;
-use super::packs::Packs;
+use super::packs::{Packs, Purpose};
 use super::summary::{Admitted, Summary, former_keys};
+use super::unchecked::is_unchecked;
 use crate::tools::archive::warn_of_mark;
 use crate::tools::checked::open_untrusted;
 use crate::tools::owner::as_owner;
 use crate::tools::progress::progress_bar;
-use crate::tools::scratch::Scratch;
 use crate::tools::{succession, used_ids};
 
 /// Blocks that are read, and not yet written.
@@ -81,11 +80,17 @@ pub(super) struct Restored {
 }
 
 /// Checks a backup and creates a data directory with its file system. After an error there is none.
-pub(super) fn restore(paths: &Paths, me: ReplicaId, what: &Restore) -> anyhow::Result<Restored> {
+/// `open` gives the backups that `what` names.
+pub(super) fn restore(
+    paths: &Paths,
+    me: ReplicaId,
+    what: &Restore,
+    open: impl FnOnce() -> anyhow::Result<Directory>,
+) -> anyhow::Result<Restored> {
     let member = Member::load(paths, me)?;
     what.cold.as_deref().map(ColdSettings::load).transpose()?;
     let old = ClusterFile::load(&what.signed_by)?;
-    let dir = Directory::open(&what.from, Access::Read)?;
+    let dir = open()?;
     let name = dir.find(what.backup.as_deref())?;
     let refused = || format!("backup {name} is not restored");
     let backup = dir.read(&name).with_context(refused)?;
@@ -116,8 +121,9 @@ pub(super) fn restore(paths: &Paths, me: ReplicaId, what: &Restore) -> anyhow::R
         refused(),
         former_keys(&backup)
     );
+    let packs = dir.packs(Purpose::Read)?;
     let (state, admitted) =
-        create(paths, &member, &backup, &dir.packs()?, &old, what).with_context(refused)?;
+        create(paths, &member, &backup, &packs, &old, what).with_context(refused)?;
     used_ids::note(&paths.data, &member.owner);
     let (backup, state) = (Summary::of(&backup), state.to_string());
     Ok(Restored { cluster_name: old.name, backup, state, signed, admitted })
@@ -148,11 +154,14 @@ fn create(
     what: &Restore,
 ) -> anyhow::Result<(Digest, Admitted)> {
     let StateRoot { time, service, .. } = backup.root;
-    // Finds a missing page before anything is written.
+    let advised = |why: anyhow::Error| {
+        let advice = if is_unchecked(&why) { "" } else { ". See `bftfs-node backup salvage`" };
+        io::Error::other(format!("{why:#}{advice}"))
+    };
+    // Finds a missing block before anything is written.
     let mut bytes = 0;
-    for digest in packs.blocks_of(service, &mut Scratch::new()) {
-        bytes += packs.copies(&digest?)?.first().map_or(0, |place| u64::from(place.len));
-    }
+    let count = |digest, _| packs.place(&digest).map(|place| bytes += u64::from(place.len));
+    packs.each_block(service, count).map_err(advised)?;
     // The new cluster has no sessions. For `members`, see `HostedService::adopt`.
     let sessions = Tree::new().seal();
     let members = backup.digest();
@@ -166,20 +175,14 @@ fn create(
     // Another thread reads, so that it keeps root's rights. `None` says that nothing is missing.
     let (sender, receiver) = mpsc::sync_channel(READ_AHEAD_BLOCKS);
     let read = move || {
-        let mut seen = Scratch::new();
-        let blocks = packs.blocks_of(service, &mut seen).map(|digest| {
-            let digest = digest.map_err(failed)?;
+        let sent = packs.each_block(service, |digest, _| {
             warn_of_mark(&digest);
-            let bytes =
-                packs.read(&digest).map_err(|why| match packs.folder.check_reachable() {
-                    Ok(()) => io::Error::other(format!("{why:#}. See `bftfs-node backup salvage`")),
-                    Err(_) => failed(why),
-                })?;
+            let bytes = packs.read(&digest)?;
             bar.inc(bytes.len() as u64);
-            Ok(Block { digest, bytes })
+            sender.send(Some(Ok(Block { digest, bytes }))).ok().context("the writer has given up")
         });
         // It fails only if the writer has given up.
-        let _ = blocks.map(Some).chain([None]).try_for_each(|block| sender.send(block));
+        let _ = sender.send(sent.map_err(advised).err().map(Err));
     };
     let mut fill = |store: &mut Store, receiver: &Receiver<Option<io::Result<Block>>>| {
         let next = || receiver.recv().unwrap_or_else(|error| Some(Err(io::Error::other(error))));

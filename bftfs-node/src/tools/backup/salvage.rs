@@ -1,13 +1,13 @@
 //! `backup lost` and `backup salvage`: a backup as the source of [`crate::tools::salvage`].
 
-use std::io::{self, ErrorKind};
 use std::process::ExitCode;
 
 use bftfs_node_server::certified::Certified;
 use bftfs_proto::message::StateRoot;
 use bftfs_state::Tree;
 
-use super::packs::{Packs, read_list};
+use super::packs::Packs;
+use super::unchecked::is_unchecked;
 use crate::tools::migrate::Replayed;
 use crate::tools::salvage::{Damaged, Remains, Unread, Wanted};
 use crate::tools::scratch::ScratchError;
@@ -16,20 +16,24 @@ use crate::tools::scratch::ScratchError;
 pub(super) fn salvage(
     backup: &Certified,
     packs: Packs,
+    skip_refused: bool,
     wanted: Wanted<'_>,
 ) -> anyhow::Result<ExitCode> {
     // Their blocks would count as missing.
-    for (name, why) in &packs.unusable {
-        match read_list(&packs.folder, name, 0) {
-            Ok(_) => anyhow::bail!("{why}, but now it can: run the command again"),
-            Err(why) if may_pass(&why) => return Err(why),
-            Err(_) => {}
+    for pack in packs.all.iter().filter(|pack| pack.size.is_none() && pack.refusal().is_none()) {
+        if let Some((_, why)) = pack.faults.first()
+            && pack.files.read_list(&packs.folder, true).1.is_empty()
+        {
+            anyhow::bail!("{why:#}, but now it can: run the command again");
         }
     }
     let remains = Remains::new(move |digest| {
         packs.read(digest).map_err(|why| match packs.folder.check_reachable() {
             Err(outage) => Unread::Failed(outage.into()),
-            Ok(()) if may_pass(&why) => Unread::Failed(why),
+            Ok(()) if why.is::<ScratchError>() => Unread::Failed(why),
+            Ok(()) if is_unchecked(&why) && !skip_refused => Unread::Failed(anyhow::anyhow!(
+                "{why:#}. It may be intact. To count it as lost, add --skip-refused"
+            )),
             Ok(()) => Unread::Lost(format!("{why:#}")),
         })
     });
@@ -39,13 +43,4 @@ pub(super) fn salvage(
     let state = Replayed { tree, time, seq, last_vote: seq };
     let (twin, left_out) = (None, [].into());
     Damaged { state, twin, left_out, cluster: backup.cluster, remains }.salvage(wanted)
-}
-
-/// Whether a failure says nothing about the bytes of a pack. One that was listed and is not found
-/// may be on a disk that was unmounted.
-fn may_pass(why: &anyhow::Error) -> bool {
-    use ErrorKind::{NotConnected, NotFound, PermissionDenied, StaleNetworkFileHandle, TimedOut};
-    let kinds = [NotConnected, NotFound, PermissionDenied, StaleNetworkFileHandle, TimedOut];
-    let mut causes = why.chain().filter_map(|cause| cause.downcast_ref::<io::Error>());
-    why.is::<ScratchError>() || causes.any(|cause| kinds.contains(&cause.kind()))
 }

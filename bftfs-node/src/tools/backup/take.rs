@@ -1,7 +1,7 @@
 //! Making a backup beside a running replica.
 
 use std::cell::{Cell, LazyCell, RefCell};
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::fs;
 use std::path::Path;
 use std::thread::sleep;
@@ -13,7 +13,7 @@ use bftfs_net::ClusterFile;
 use bftfs_node_server::block_socket::Held;
 use bftfs_node_server::certified::Certified;
 use bftfs_ops::{OperatorCommand, ask};
-use bftfs_state::{Difference, Differing, Digest, Met, Side};
+use bftfs_state::{Difference, Differing, Digest, Met, Side, keyed_children};
 use bftfs_store::disk::IdentityFile;
 use bftfs_store::{Owner, Pinned, system};
 use bytes::Bytes;
@@ -23,8 +23,9 @@ use tracing::{info, warn};
 
 use super::catalog::{Catalog, Outdated, claim};
 use super::directory::Directory;
-use super::packs::PackWriter;
+use super::packs::{Kind, PackWriter};
 use super::summary::Summary;
+use super::unchecked::{any_copy, is_unchecked};
 use crate::tools::progress::progress_count;
 use crate::tools::scratch::ScratchError;
 
@@ -152,7 +153,12 @@ pub(super) fn read_pinned(pinned: Pinned) -> Box<ReadBlock<'static>> {
 
 /// The newest backup that can be read. It must be of this cluster.
 pub(super) fn previous(dir: &Directory, file: &ClusterFile) -> anyhow::Result<Option<Certified>> {
-    let previous = dir.names()?.iter().rev().find_map(|name| dir.read(name).ok());
+    let previous = match any_copy(dir.names()?.iter().rev(), |name| dir.read(name)) {
+        Err(Some(why)) if is_unchecked(&why) => {
+            return Err(why.context("cannot tell which cluster the earlier backups are of"));
+        }
+        other => other.ok(),
+    };
     ensure!(
         previous.as_ref().is_none_or(|previous| previous.cluster == file.id),
         "{} has the backups of another cluster, or of this one before `bftfs-certs new-id`: use a \
@@ -163,7 +169,8 @@ pub(super) fn previous(dir: &Directory, file: &ClusterFile) -> anyhow::Result<Op
 }
 
 /// Copies the blocks that the directory lacks, and then adds the backup. With `recheck`, it also
-/// lacks those that are damaged there. `home` is the place of its catalog.
+/// lacks those that are damaged there. `home` is the place of its catalog. Files of earlier backups
+/// that have lost their second copy get it back.
 pub(super) fn take(
     dir: &Directory,
     backup: &Certified,
@@ -174,12 +181,14 @@ pub(super) fn take(
     let claimed = home.filter(|_| dir.folders.packs.is_remote()).map(claim).transpose();
     let claimed = claimed.inspect_err(|why| warn!("looking for all blocks, because {why}"));
     let home = home.filter(|_| claimed.is_ok());
-    let (root, mut written_bytes) = (backup.root.service, 0);
-    let mut attempt = |catalog| {
+    let (root, mut written_bytes) = (backup.root.service, dir.mend(recheck)?);
+    let mut attempt = |catalog: Catalog| {
         let mut writer = dir.writer();
-        let copied = copy(catalog, root, read, &mut writer, recheck);
+        let copied = catalog
+            .follow_packs(&mut writer, recheck)
+            .and_then(|catalog| copy(catalog, root, read, &mut writer, recheck));
         written_bytes += writer.bytes;
-        dir.if_reachable(copied).map(|catalog| (catalog, writer.names))
+        dir.if_reachable(copied).map(|catalog| (catalog, writer.hashes))
     };
     let known = home.filter(|home| !recheck && home.exists());
     let copied = match known.map(|home| attempt(Catalog::open(&dir.folders.packs, home)?)) {
@@ -216,7 +225,8 @@ fn copy(
         counted.unwrap_or_else(|| read(digest)).map_err(|why| failure.set(Some(why))).ok()
     };
     let bar = progress_count("copying");
-    for Differing { side, digest, met, .. } in net(Difference::new(old, Some(root), page)) {
+    let blocks = net(with_kinds(Difference::new(old, Some(root), page)));
+    for (Differing { side, digest, met, .. }, kind) in blocks {
         let (len, page) = match met {
             Met::Page { bytes, .. } => (bytes.len() as u64, Some(bytes)),
             Met::Value { len } => (len, None),
@@ -227,10 +237,8 @@ fn copy(
             catalog.borrow_mut().subtract(block)?;
             continue;
         }
-        catalog.borrow_mut().add(block, recheck, || {
-            let position = writer.position();
-            writer.add(&digest, &page.map_or_else(|| read(&digest), Ok)?)?;
-            Ok(position)
+        catalog.borrow_mut().add(block, kind, recheck, || {
+            Ok(writer.add(kind, &digest, &page.map_or_else(|| read(&digest), Ok)?)?)
         })?;
         bar.inc(len);
     }
@@ -238,19 +246,37 @@ fn copy(
     Ok(catalog.into_inner())
 }
 
+/// A leaf comes before its values, and has the keys that tell what they are.
+fn with_kinds(blocks: impl Iterator<Item = Differing>) -> impl Iterator<Item = (Differing, Kind)> {
+    let mut metadata = HashSet::new();
+    blocks.map(move |block| {
+        if let Met::Page { bytes, .. } = &block.met {
+            let children = keyed_children(block.digest, bytes);
+            let children = children.filter(|(key, _)| Kind::of_value(key) == Kind::Metadata);
+            metadata = children.map(|(_, digest)| digest).collect();
+        }
+        let is_contents =
+            matches!(block.met, Met::Value { .. }) && !metadata.contains(&block.digest);
+        (block, if is_contents { Kind::Contents } else { Kind::Metadata })
+    })
+}
+
 /// Leaves out most values that both trees have. A leaf changes with one of its values, and looking
 /// up the others would take most of the time. An unreadable page replaces its window.
-fn net(mut blocks: impl Iterator<Item = Differing>) -> impl Iterator<Item = Differing> {
+fn net(
+    mut blocks: impl Iterator<Item = (Differing, Kind)>,
+) -> impl Iterator<Item = (Differing, Kind)> {
     let next = move || {
-        let (mut window, mut sums) = (Vec::new(), HashMap::<Digest, i32>::new());
-        for block in blocks.by_ref().take(WINDOW_BLOCKS) {
+        let (mut window, mut sums) = (Vec::new(), HashMap::<(Digest, Kind), i32>::new());
+        for (block, kind) in blocks.by_ref().take(WINDOW_BLOCKS) {
             if matches!(block.met, Met::Unreadable(_)) {
-                return Some(vec![block]);
+                return Some(vec![(block, kind)]);
             }
-            *sums.entry(block.digest).or_default() += if block.side == Side::New { 1 } else { -1 };
-            window.push(block);
+            let change = if block.side == Side::New { 1 } else { -1 };
+            *sums.entry((block.digest, kind)).or_default() += change;
+            window.push((block, kind));
         }
-        window.retain(|block| sums[&block.digest] != 0);
+        window.retain(|(block, kind)| sums[&(block.digest, *kind)] != 0);
         (!sums.is_empty()).then_some(window)
     };
     std::iter::from_fn(next).flatten()

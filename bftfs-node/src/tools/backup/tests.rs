@@ -2,9 +2,11 @@
 
 #[cfg(feature = "cold")]
 mod buckets;
+mod copies;
 mod crashes;
 mod differences;
 mod forgeries;
+mod histories;
 mod pruning;
 
 use std::fs;
@@ -13,7 +15,7 @@ use std::sync::Barrier;
 use std::thread;
 
 use bftfs_certs::{ClusterPlan, Subject, cluster_path, init, leaf_paths, renew_id};
-use bftfs_fs::{Call, Credentials, FileSystem, Ino, Operation, ROOT, decode_outcome};
+use bftfs_fs::{Call, Credentials, FileSystem, Ino, Operation, ROOT, XattrMode, decode_outcome};
 use bftfs_net::ClusterFile;
 use bftfs_node_server::certified::Certified;
 use bftfs_node_server::site::site;
@@ -24,12 +26,14 @@ use bftfs_proto::message::{Checkpoint, StateRoot, Succession};
 use bftfs_proto::service::{Context, Service as _};
 use bftfs_proto::types::{ClientId, ReplicaId, Seq, SessionId, Wall};
 use bftfs_proto::{Digest, Tree};
+use bftfs_state::Difference;
 use bftfs_store::system::record;
 use bftfs_store::{DataOptions, NewCheckpoint, Owner, Pinned, Store, SyncPolicy, data, system};
 use tempfile::TempDir;
 
 use super::directory::Directory;
 use super::folder::Access;
+use super::packs::{Kind, Purpose};
 use super::prune::{Policy, prune};
 use super::restore::{Restore, Restored, restore};
 use super::take::{ReadBlock, Taken, read_pinned, take};
@@ -104,6 +108,35 @@ impl World {
         self.execute(Operation::Write { ino: FILE, offset, data, append: false });
     }
 
+    /// Sets an attribute to bytes that no other block has.
+    fn set_attribute(&mut self, name: &str, len: usize) {
+        let (name, value) =
+            (format!("user.{name}").into(), self.time.to_le_bytes().repeat(len / 8));
+        let (value, mode) = (value.into(), XattrMode::Set);
+        self.execute(Operation::Setxattr { ino: FILE, name, value, mode });
+    }
+
+    /// Makes a backup with all blocks in the same packs and no second files, as release 0.4.0 does.
+    fn back_up_mixed(&mut self, dir: &Directory) -> String {
+        let (backup, mut writer) = (self.checkpoint(), dir.writer());
+        let (packs, store) = (dir.packs(Purpose::Read).unwrap(), self.pin());
+        for block in Difference::new(None, Some(backup.root.service), |it| store(it).ok()) {
+            let places = packs.places(&block.digest).unwrap();
+            let mut files = places.iter().map(|place| &packs.all[place.pack].files);
+            if !files.any(|files| files.names.contains(&files.first())) {
+                writer.add(Kind::Contents, &block.digest, &store(&block.digest).unwrap()).unwrap();
+            }
+        }
+        writer.finish().unwrap();
+        dir.add(&backup).unwrap();
+        let name = super::summary::name_of(&backup);
+        for hash in writer.hashes.values() {
+            dir.folders.packs.remove(&format!("{hash}.list")).unwrap();
+        }
+        dir.folders.backups.remove(&format!("{name}.copy")).unwrap();
+        name
+    }
+
     /// The signatures of the first three replicas.
     fn sign(&self, root: &StateRoot) -> Vec<Checkpoint> {
         let (id, state) = (self.file.id, root.digest(&self.file.id));
@@ -176,15 +209,25 @@ impl World {
 
     /// Restores the newest backup, and removes the result.
     fn restore(&self, trusted: &ClusterFile, accept_former_keys: bool) -> Result<Restored, String> {
+        let dir = Directory::open(&self.backups(), Access::Read).unwrap();
+        self.restore_from(dir, None, trusted, accept_former_keys)
+    }
+
+    fn restore_from(
+        &self,
+        backups: Directory,
+        backup: Option<String>,
+        trusted: &ClusterFile,
+        accept_former_keys: bool,
+    ) -> Result<Restored, String> {
         let (dir, site) = (self.dir.path(), record::memory());
         let signed_by = site.path().join("old.toml");
         fs::write(&signed_by, trusted.to_toml()).unwrap();
         let (certificate, key) = leaf_paths(dir, &Subject::Replica(ReplicaId(0)));
         let paths =
             Paths { cluster: cluster_path(dir), certificate, key, data: site.path().join("d") };
-        let (from, backup) = (self.backups(), None);
         let what = Restore {
-            from,
+            from: self.backups(),
             backup,
             signed_by,
             accept_former_keys,
@@ -192,9 +235,24 @@ impl World {
             cold: None,
             json: false,
         };
-        let restored = restore(&paths, ReplicaId(0), &what).map_err(|error| format!("{error:#}"));
+        let restored = restore(&paths, ReplicaId(0), &what, || Ok(backups));
         assert_eq!(paths.data.join("identity").exists(), restored.is_ok());
-        restored
+        restored.map_err(|error| format!("{error:#}"))
+    }
+
+    /// The files in `packs/` whose names end so.
+    fn files(&self, suffix: &str) -> Vec<PathBuf> {
+        let all = record::files(&self.backups().join("packs")).into_keys();
+        all.filter(|path| path.extension().is_some_and(|it| it == suffix)).collect()
+    }
+
+    /// The packs of contents, the smallest first.
+    fn contents(&self) -> Vec<PathBuf> {
+        let mut packs: Vec<_> =
+            self.files("list").iter().map(|it| it.with_extension("pack")).collect();
+        packs.retain(|pack| pack.exists());
+        packs.sort_by_key(|pack| pack.metadata().unwrap().len());
+        packs
     }
 
     fn size(&self) -> u64 {
@@ -212,7 +270,7 @@ fn a_second_backup_after_changing_a_hundredth_writes_less_than_three() {
     let second = world.back_up();
     assert_eq!(first.written_bytes + second.written_bytes, world.size());
     assert!(100 * second.written_bytes < 3 * second.bytes, "{second:?}");
-    assert!(world.back_up().written_bytes < 1000, "nothing has changed");
+    assert!(world.back_up().written_bytes < 2000, "nothing has changed");
     assert!(world.verify(&world.backups()).is_intact());
 }
 
@@ -248,19 +306,23 @@ fn flip(path: &Path, at: usize) {
     fs::write(path, bytes).unwrap();
 }
 
+fn flip_end(path: &Path, back: usize) {
+    flip(path, fs::read(path).unwrap().len() - back);
+}
+
 #[test]
 fn damaged_and_lost_blocks_are_copied_again() {
     let mut world = World::new();
     (0..100).for_each(|block| world.write(block, BLOCK));
     world.back_up();
-    let packs: Vec<_> = record::files(&world.backups().join("packs")).into_iter().collect();
-    fs::remove_file(&packs[0].0).unwrap();
-    flip(&packs[1].0, packs[1].1.len() - 10);
+    let packs = world.contents();
+    fs::remove_file(&packs[0]).unwrap();
+    flip_end(&packs[1], 10);
     assert!(world.verify(&world.backups()).backups[0].error.is_some());
     world.back_up();
     assert!(world.verify(&world.backups()).backups.iter().all(|found| found.error.is_none()));
 
-    flip(&packs[2].0, 50_000);
+    flip(&packs[2], 50_000);
     let backup = world.checkpoint();
     assert!(world.verify(&world.backups()).backups[0].error.is_some());
     let taken = take(&world.open(&world.backups()), &backup, &world.pin(), None, true).unwrap();

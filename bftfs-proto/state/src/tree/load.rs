@@ -70,10 +70,15 @@ pub fn block_children(digest: &Digest, bytes: &[u8]) -> Result<Children, OpenErr
     Ok(if page.level == 0 { Children::Values(children) } else { Children::Pages(children) })
 }
 
+/// The children of a page, each with its key. There are none if `bytes` are not that page.
+pub fn keyed_children(page: Digest, bytes: &[u8]) -> impl Iterator<Item = (&[u8], Digest)> {
+    let entries = RawPage::read(page, bytes).into_iter().flat_map(|page| page.entries);
+    entries.filter_map(|it| Some((it.key, it.reference()?.digest)))
+}
+
 /// The keys under which a page refers to `child`. There are none if `bytes` are not that page.
 pub fn keys_of_child(page: Digest, bytes: &[u8], child: Digest) -> impl Iterator<Item = &[u8]> {
-    let entries = RawPage::read(page, bytes).into_iter().flat_map(|page| page.entries);
-    entries.filter(move |it| it.reference().is_some_and(|to| to.digest == child)).map(|it| it.key)
+    keyed_children(page, bytes).filter(move |(_, to)| *to == child).map(|(key, _)| key)
 }
 
 /// Whether `bytes` match the digest, as a page or as a value.

@@ -20,6 +20,7 @@ use parking_lot::Mutex;
 
 use crate::tools::backup::packs::Packs;
 use crate::tools::backup::summary::Summary;
+use crate::tools::backup::unchecked::is_unchecked;
 use crate::tools::checked::open_untrusted;
 use crate::tools::unwind;
 
@@ -40,6 +41,9 @@ impl Blocks {
         let failure = self.failure.lock().take()?;
         if let Err(outage) = self.packs.folder.check_reachable() {
             return Some(outage.into());
+        }
+        if is_unchecked(&failure) {
+            return Some(failure);
         }
         Some(anyhow!("{failure:#}: `bftfs-node backup verify` tells which backups are intact"))
     }
@@ -86,14 +90,15 @@ impl Files {
             (Err(_), Some(damage)) => {
                 ensure!(
                     is_vouched_for,
-                    "{damage}. To read the rest, give a cluster file from the time of the backup"
+                    "{damage:#}. To read the rest, give a cluster file from the time of the backup"
                 );
                 // Nothing is written, so its size in memory does not matter.
                 let Ok(mut tree) = Tree::open_paged(root, blocks.clone(), Some(0)) else {
                     return Err(damage);
                 };
                 tree.keep_in_memory(FileSystem::new(0, 0).resident())?;
-                bar.suspend(|| eprintln!("warning: metadata is lost, reading the rest: {damage}"));
+                let is = if is_unchecked(&damage) { "cannot be read" } else { "is lost" };
+                bar.suspend(|| eprintln!("warning: metadata {is}, reading the rest: {damage:#}"));
                 tree
             }
             (checked, _) => checked?,

@@ -9,7 +9,8 @@ use std::ops::Range;
 
 use bftfs_state::{Digest, MAX_VALUE, block_children, is_block, page_digest, value_digest};
 
-use super::{BLOCKS_MAX, LISTED, PACK_BYTES, parse_entry};
+use super::PACK_BYTES;
+use super::list::{BLOCKS_MAX, LISTED, parse_entry};
 
 /// No pack is longer.
 pub(super) const BYTES_MAX: u64 = PACK_BYTES + (MAX_VALUE + BLOCKS_MAX * LISTED + 4) as u64;

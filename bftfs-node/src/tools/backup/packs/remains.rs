@@ -1,10 +1,12 @@
-//! Finding blocks in a pack that is cut off, or can be read only in part.
+//! Finding blocks in a pack that is cut off or can be read only in part, and has no second list.
 //!
-//! The list is at the end, and is often lost as a whole. But a page shows where it ends, and a leaf
-//! has the lengths of the values that follow it. Other bytes are taken for full blocks of contents.
-//! As in [`rebuild`], a wrong guess only yields a block that no backup needs.
+//! The list is at the end, and is often lost as a whole. But a page shows where it ends, and in the
+//! packs of earlier releases a leaf has the lengths of the values that follow it. Other bytes are
+//! taken for full blocks of contents. As in [`rebuild`], a wrong guess only yields a block that no
+//! backup needs.
 
 use std::collections::{HashSet, VecDeque};
+use std::io;
 use std::ops::Range;
 
 use bftfs_proto::contents::PIECE_BYTES;
@@ -13,6 +15,7 @@ use bytes::Buf as _;
 
 use super::rebuild::{BYTES_MAX, Rebuilt, rebuild};
 use crate::tools::backup::folder::Folder;
+use crate::tools::backup::unchecked::is_refusal;
 
 const READ_BYTES_MAX: usize = 8 << 20;
 const READ_BYTES_MIN: usize = 4096;
@@ -28,28 +31,31 @@ const PAGE_BYTES_MIN: usize = 1024;
 const PAGE_BYTES_MAX: usize = 4096;
 const INLINE_BYTES_MAX: u16 = 512;
 
-/// Also returns whether a part could not be read.
-pub(super) fn find_blocks(folder: &Folder, name: &str) -> (Rebuilt, bool) {
+/// Also returns whether a part could not be read. Fails if the place refuses the file.
+pub(super) fn find_blocks(folder: &Folder, name: &str) -> anyhow::Result<(Rebuilt, bool)> {
     let len = folder.size(name).ok().filter(|len| *len <= BYTES_MAX);
     let mut pack = vec![0; len.and_then(|len| len.try_into().ok()).unwrap_or(0)];
-    let holes = read_around_holes(folder, name, &mut pack);
+    let holes = read_around_holes(folder, name, &mut pack)?;
     let mut found = [rebuild(&pack), follow_pages(&pack)].concat();
     found.retain(|(_, at)| holes.iter().all(|hole| at.end <= hole.start || hole.end <= at.start));
-    found.sort_by_key(|(digest, at)| (at.start, *digest));
-    found.dedup();
-    (found, !holes.is_empty())
+    Ok((found, !holes.is_empty()))
 }
 
 fn pieces(all: Range<usize>, len: usize) -> impl Iterator<Item = Range<usize>> {
     all.clone().step_by(len).map(move |at| at..all.end.min(at + len))
 }
 
-fn read_around_holes(folder: &Folder, name: &str, pack: &mut [u8]) -> Vec<Range<usize>> {
+fn read_around_holes(
+    folder: &Folder,
+    name: &str,
+    pack: &mut [u8],
+) -> io::Result<Vec<Range<usize>>> {
     let mut unread: VecDeque<_> = pieces(0..pack.len(), READ_BYTES_MAX).collect();
     let (mut holes, mut failures) = (Vec::new(), 0);
     while let Some(at) = unread.pop_front() {
         match folder.read(name, at.start as u64, at.len()) {
             Ok(bytes) => pack[at].copy_from_slice(&bytes),
+            Err(why) if is_refusal(&why) => return Err(why),
             Err(_) if at.len() > READ_BYTES_MIN && failures < FAILURES_MAX => {
                 failures += 1;
                 unread.extend(pieces(at.clone(), at.len().next_power_of_two() / 2));
@@ -57,7 +63,7 @@ fn read_around_holes(folder: &Folder, name: &str, pack: &mut [u8]) -> Vec<Range<
             Err(_) => holes.push(at),
         }
     }
-    holes
+    Ok(holes)
 }
 
 fn follow_pages(pack: &[u8]) -> Rebuilt {

@@ -1,10 +1,11 @@
 //! The objects below one prefix, as a folder.
 
 use std::collections::BTreeMap;
-use std::io;
+use std::io::{self, ErrorKind};
 use std::sync::Arc;
 
 use anyhow::Context as _;
+use bftfs_node_server::bucket::objects::{ObjectError, ObjectFailure};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
@@ -64,12 +65,18 @@ impl FolderCalls for BucketFolder {
             return Ok(bytes);
         }
         let (bucket, key) = (&self.lock.bucket, self.key(name));
-        let wide = ahead.widen(name, &wanted, self.size(name).unwrap_or(0));
+        let size = self.size(name).map_err(io::Error::other)?;
+        if wanted.end > size {
+            return Err(io::Error::other("it is cut off"));
+        }
+        let wide = ahead.widen(name, &wanted, size);
         // Damage further on must not cost this block.
-        match (wide != wanted).then(|| bucket.objects.get(&key, wide.clone())) {
+        match (wide != wanted && !bucket.refuses(&key))
+            .then(|| bucket.objects.get(&key, wide.clone()))
+        {
             Some(Ok(bytes)) => ahead.keep(name, wide, bytes),
             _ => {
-                let bytes = bucket.get(&key, &wanted).map_err(io::Error::other)?;
+                let bytes = bucket.get(&key, &wanted).map_err(read_error)?;
                 ahead.keep(name, wanted.clone(), bytes);
             }
         }
@@ -83,11 +90,17 @@ impl FolderCalls for BucketFolder {
     fn remove(&self, name: &str) -> io::Result<()> {
         let key = self.key(name);
         self.known.lock().remove(name);
-        if let Some(doomed) = &self.doomed {
-            return doomed.delete(&self.lock, name, &key).map_err(io::Error::other);
-        }
         let delete = || self.lock.bucket.objects.delete(&key);
         self.lock.change(("delete", &key), delete).map_err(io::Error::other)
+    }
+
+    fn remove_pack(&self, pack: &str, files: &[String]) -> io::Result<()> {
+        let doomed = self.doomed.as_ref().expect("only a command that writes removes packs");
+        for file in files {
+            self.known.lock().remove(file);
+        }
+        let keys: Vec<_> = files.iter().map(|file| self.key(file)).collect();
+        doomed.delete(&self.lock, pack, &keys).map_err(io::Error::other)
     }
 
     /// An upload is one request, which leaves nothing if it is broken off.
@@ -120,12 +133,17 @@ impl FolderCalls for BucketFolder {
     }
 
     fn check_reachable(&self) -> io::Result<()> {
-        self.lock.bucket.check().map_err(io::Error::other)
+        self.lock.bucket.check().map_err(read_error)
     }
 
     fn is_remote(&self) -> bool {
         true
     }
+}
+
+fn read_error(why: ObjectError) -> io::Error {
+    let is_lost = why.kind == ObjectFailure::Lost;
+    io::Error::new(if is_lost { ErrorKind::InvalidData } else { ErrorKind::PermissionDenied }, why)
 }
 
 #[derive(Debug)]

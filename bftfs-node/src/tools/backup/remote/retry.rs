@@ -1,7 +1,8 @@
-//! Repeating the calls of a bucket, and telling a damaged object from an outage.
+//! Repeating the calls of a bucket, and telling an outage from a damaged or refused object.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -19,6 +20,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// A read that breaks so often in a row, while the server lists objects, has met damage. The
 /// pauses add up to over 15 seconds, as for cold packs.
 const BROKEN_MAX: u32 = 7;
+/// If so many objects stay busy while the server lists them, it has an outage.
+const BUSY_OBJECTS_MAX: u32 = 32;
 /// Maximum number of objects and parts in a listing: 256 TiB of packs.
 const LISTED_MAX: usize = 1 << 22;
 
@@ -30,11 +33,16 @@ pub(super) struct Retrying {
     outage: OnceLock<ObjectError>,
     /// Objects in which a read has met damage. Thousands of blocks may lie in the same place.
     damaged: Mutex<BTreeSet<String>>,
+    /// Objects that the server does not give although it lists them, and why.
+    refused: Mutex<BTreeMap<String, ObjectError>>,
+    /// How many of them it has called busy.
+    busy_objects: AtomicU32,
 }
 
 impl Retrying {
     pub(super) fn new(objects: Arc<dyn ObjectCalls>) -> Self {
-        Self { objects, outage: OnceLock::new(), damaged: Mutex::default() }
+        let (damaged, refused, busy_objects) = Default::default();
+        Self { objects, outage: OnceLock::new(), damaged, refused, busy_objects }
     }
 
     pub(super) fn check(&self) -> Result<(), ObjectError> {
@@ -80,22 +88,44 @@ impl Retrying {
         })
     }
 
+    pub(super) fn refuses(&self, name: &str) -> bool {
+        self.refused.lock().contains_key(name)
+    }
+
+    /// An object that fails while the server lists objects is damaged or refused. That is no outage.
     pub(super) fn get(&self, name: &str, range: &Range<u64>) -> Result<Bytes, ObjectError> {
-        let (is_damaged, mut broken) = (self.damaged.lock().contains(name), 0);
-        let get = || self.objects.get(name, range.clone());
+        if let Some(why) = self.refused.lock().get(name) {
+            return Err(why.clone());
+        }
+        let is_damaged = self.damaged.lock().contains(name);
+        // Only the first busy object is waited for as long as the server is.
+        let busy_objects = self.busy_objects.load(Ordering::Relaxed);
+        let busy_max = if busy_objects == 0 { ATTEMPTS_MAX } else { BROKEN_MAX };
+        let (get, mut broken, mut failed) = (|| self.objects.get(name, range.clone()), 0, 0);
         self.require(("read", name), || {
             let outcome = if is_damaged { get().or_else(|_| get()) } else { get() };
-            outcome.map_err(|ObjectError { mut kind, why }| {
-                let is_own =
-                    kind == ObjectFailure::Broken && self.objects.list("backups", None).is_ok();
-                broken = if is_own { broken + 1 } else { 0 };
-                if is_own && (is_damaged || broken == BROKEN_MAX) {
-                    self.damaged.lock().insert(name.to_owned());
-                    kind = ObjectFailure::Lost;
-                }
-                ObjectError { kind, why }
-            })
-        })
+            let ObjectError { kind, why } = match outcome {
+                Err(error) if error.kind != ObjectFailure::Lost => error,
+                outcome => return outcome.map(Ok),
+            };
+            let is_own = self.objects.list("backups", None).is_ok();
+            failed = if is_own { failed + 1 } else { 0 };
+            broken = if is_own && kind == ObjectFailure::Broken { broken + 1 } else { 0 };
+            if broken == BROKEN_MAX || is_damaged && broken > 0 {
+                self.damaged.lock().insert(name.to_owned());
+                return Err(ObjectError { kind: ObjectFailure::Lost, why });
+            }
+            let is_busy = kind == ObjectFailure::Busy && failed >= busy_max;
+            if is_busy && busy_objects < BUSY_OBJECTS_MAX
+                || is_own && kind == ObjectFailure::Refused
+            {
+                self.busy_objects.fetch_add(is_busy.into(), Ordering::Relaxed);
+                let refusal = ObjectError { kind: ObjectFailure::Refused, why };
+                self.refused.lock().insert(name.to_owned(), refusal.clone());
+                return Ok(Err(refusal));
+            }
+            Err(ObjectError { kind, why })
+        })?
     }
 
     pub(super) fn list(&self, folder: &str) -> Result<BTreeMap<String, Stamp>, ObjectError> {

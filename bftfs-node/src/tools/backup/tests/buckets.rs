@@ -2,7 +2,9 @@
 
 mod late;
 mod memory;
+mod requests;
 mod rot;
+mod seeded;
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, OnceLock};
@@ -152,8 +154,8 @@ fn no_backup_is_added_if_a_pack_went_meanwhile() {
         let is_late = matches!(request, Request::Put(name, _) if name.starts_with("packs/"));
         is_late.then(|| same.objects.lock().remove(&pack)).and(None)
     });
-    assert!(said.unwrap_err().to_string().contains(".pack was removed meanwhile"));
-    assert_eq!(bucket.keys("backups/").len(), 2);
+    assert!(said.unwrap_err().to_string().contains(" was removed meanwhile"));
+    assert_eq!(bucket.keys("backups/").len(), 2 * 2);
 }
 
 #[test]
@@ -231,9 +233,11 @@ fn blocks_are_read_ahead_and_a_broken_answer_costs_only_its_block() {
         verify(&dir.unwrap(), &world.first, None)
     };
     assert_eq!(verify_with(ObjectFailure::Broken).unwrap().damages.len(), 1);
-    assert!(
-        verify_with(ObjectFailure::Busy).is_err() && verify_with(ObjectFailure::Refused).is_err()
-    );
+    for failure in [ObjectFailure::Busy, ObjectFailure::Refused] {
+        let found = verify_with(failure).unwrap();
+        assert!(!found.is_damaged() && found.backups[0].unchecked.is_some(), "{found:?}");
+        assert_eq!(found.unchecked.len(), 1);
+    }
 }
 
 #[test]
@@ -270,9 +274,9 @@ fn a_bucket_gets_the_bytes_that_a_directory_gets() {
 #[test]
 fn a_pack_that_fails_for_a_while_may_have_the_only_intact_copy() {
     let (mut world, bucket) = (World::new(), Memory::new(u64::MAX));
-    (0..2).for_each(|block| world.write(block, BLOCK));
+    (0..3).for_each(|block| world.write(block, BLOCK));
     Job::backup(&mut world).run(&bucket).unwrap();
-    let old = bucket.keys("packs/").remove(0);
+    let old = bucket.contents().remove(0);
     let mut bytes = bucket.objects.lock()[&old].to_vec();
     bytes[BLOCK / 2] ^= 1;
     bytes[3 * BLOCK / 2] ^= 1;
@@ -281,7 +285,7 @@ fn a_pack_that_fails_for_a_while_may_have_the_only_intact_copy() {
     take(&bucket.open(Access::Create).unwrap(), &backup, &world.pin(), None, true).unwrap();
     let before = bucket.keys("packs/");
     for readable in [0, BLOCK as u64] {
-        let new = before.iter().find(|name| **name != old).unwrap().clone();
+        let new = bucket.contents().into_iter().find(|name| *name != old).unwrap();
         let said = Job::Prune.run_with(&bucket, move |_, request| {
             matches!(request, Request::Get(name, at) if *name == new && at.end > readable)
                 .then_some(ObjectFailure::Broken)
@@ -300,6 +304,6 @@ fn a_backup_that_is_pruned_during_a_listing_is_no_damage() {
     let dir = bucket.open_with(Access::List, move |_, request| {
         matches!(request, Request::Get(..)).then(|| Job::Prune.run(&same).unwrap()).and(None)
     });
-    let (backups, damages) = dir.unwrap().summaries().unwrap();
-    assert_eq!((backups.len(), damages), (1, Vec::new()));
+    let listed = dir.unwrap().summaries().unwrap();
+    assert_eq!((listed.backups.len(), listed.damages), (1, Vec::new()));
 }

@@ -62,7 +62,8 @@ fn only_changes_are_visited_also_after_other_commands() {
 
 #[test]
 fn an_interrupted_backup_is_resumed() {
-    let mut world = large();
+    // The pack that was being filled is read again, and so are all pages.
+    let mut world = World { pack_bytes: 50_000, ..large() };
     for changed in [BLOCKS, BLOCKS, 400] {
         (0..changed).for_each(|block| world.write(block, 600));
         assert_eq!(world.reads(changed * 3 / 4), None);
@@ -74,10 +75,10 @@ fn an_interrupted_backup_is_resumed() {
 fn lost_packs_and_a_damaged_catalog_are_noticed() {
     let mut world = large();
     world.reads(usize::MAX).unwrap();
-    let packs: Vec<_> = record::files(&world.backups().join("packs")).into_iter().collect();
-    fs::remove_file(&packs[0].0).unwrap();
+    let packs = world.contents();
+    fs::remove_file(&packs[0]).unwrap();
     assert!(world.reads(400) > Some(0));
-    flip(&packs[1].0, packs[1].1.len() - 10);
+    flip_end(&packs[1], 10);
     assert!(world.reads(400) > Some(0));
     for (path, bytes) in record::files(&world.home()) {
         if path.parent().unwrap().ends_with("tables") {

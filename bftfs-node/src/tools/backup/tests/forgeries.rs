@@ -24,7 +24,7 @@ fn with_backup() -> World {
 fn one_changed_byte_is_found_wherever_it_is() {
     let world = with_backup();
     let files = record::files(&world.backups());
-    assert_eq!(files.len(), 3, "the lock, a pack and the backup");
+    assert_eq!(files.len(), 7, "the lock, and two files for the backup and for each pack");
     for (path, whole) in files.iter().filter(|(_, whole)| !whole.is_empty()) {
         let flipped = (0..whole.len()).map(|at| {
             let mut bytes = whole.clone();
@@ -33,12 +33,11 @@ fn one_changed_byte_is_found_wherever_it_is() {
         });
         let resized =
             [whole[1..].to_vec(), [whole, &[0][..]].concat(), [&[0], &whole[..]].concat()];
-        let count = u32::from_le_bytes(*whole.last_chunk().unwrap()) as usize;
-        let list_at = path.extension().map(|_| whole.len() - 36 * count - 4);
+        let list_at = world.contents().contains(path).then(|| whole.len() - 36 - 4);
         for (number, bytes) in resized.into_iter().chain(flipped).enumerate() {
             fs::write(path, bytes).unwrap();
-            // A change in or after the list, or before the first block, costs no block.
-            let is_whole = list_at.is_some_and(|at| matches!(number, 1 | 2) || number >= 3 + at);
+            // Only a change in contents costs a block.
+            let is_whole = list_at.is_none_or(|at| matches!(number, 1 | 2) || number >= 3 + at);
             let found = world.verify(&world.backups());
             assert!(!found.is_intact(), "{number}");
             assert_eq!(found.backups[0].error.is_none(), is_whole, "{number}");
@@ -83,21 +82,22 @@ fn an_empty_block_hides_no_altered_one() {
     (0..30).for_each(|block| world.write(block, BLOCK));
     world.back_up();
     let (dir, empty) = (world.open(&world.backups()), value_digest(&[]));
-    let (packs, mut writer) = (dir.packs().unwrap(), dir.writer());
-    let lists = (0..packs.names.len()).flat_map(|pack| packs.list(pack).unwrap());
+    let (packs, mut writer) = (dir.packs(Purpose::Read).unwrap(), dir.writer());
+    let lists = (0..packs.all.len()).flat_map(|pack| packs.list(pack).unwrap());
     let places: std::collections::BTreeSet<_> = lists.collect();
     let last = places.iter().rfind(|place| place.len as usize == BLOCK).unwrap();
     assert!(last.digest > empty);
     for place in &places {
         let mut bytes = packs.read_at(place).unwrap().to_vec();
         if place == last {
-            writer.add(&empty, &[]).unwrap();
+            writer.add(Kind::Contents, &empty, &[]).unwrap();
             bytes[0] ^= 1;
         }
-        writer.add(&place.digest, &bytes).unwrap();
+        writer.add(Kind::Contents, &place.digest, &bytes).unwrap();
     }
     writer.finish().unwrap();
-    packs.names.iter().for_each(|name| packs.folder.remove(name).unwrap());
+    let files = packs.all.iter().flat_map(|pack| &pack.files.names);
+    files.for_each(|name| packs.folder.remove(name).unwrap());
     let found = verify(&dir, &world.first, None).unwrap();
     assert!(found.damages.len() == 1 && found.backups[0].error.is_some(), "{found:?}");
 }
@@ -164,6 +164,29 @@ fn a_backup_with_former_keys_is_restored_only_on_request() {
     let said = world.restore(&world.file, true).unwrap_err();
     assert!(said.contains("use an older cluster file"), "{said}");
     world.restore(&world.first, false).unwrap();
+}
+
+#[test]
+fn forgotten_signers_are_no_damage_and_hide_none() {
+    let mut world = World::new();
+    (0..4).for_each(|_| world.refresh());
+    world.write(0, 600);
+    world.back_up();
+    let mut forged = world.checkpoint();
+    forged.root.time.0 += 1;
+    (0..4 * FORMER_KEYS_MAX).for_each(|_| world.refresh());
+    let check = || verify(&world.open(&world.backups()), &world.file, None).unwrap();
+    let found = check();
+    assert!(!found.is_damaged() && !found.is_intact(), "{found:?}");
+    assert!(found.backups[0].unchecked.as_ref().unwrap().contains("older cluster file"));
+    assert_eq!(forged.check(&world.file), Err(Unproven::Unsigned));
+    flip(&world.contents()[0], 0);
+    assert!(check().backups[0].error.is_some());
+
+    // The file knows the keys of this time.
+    let mut recent = world.checkpoint();
+    recent.certificate[0].replica = ReplicaId(3);
+    assert_eq!(recent.check(&world.file), Err(Unproven::Unsigned));
 }
 
 #[test]

@@ -23,7 +23,9 @@ fn prune_keeps_what_any_option_keeps_and_frees_the_rest() {
     );
     assert_eq!(kept(&Policy { keep: Some(4), keep_within: hours(1), ..none.clone() }), names[2..]);
 
-    flip(&world.backups().join("backups").join(&names[5]), 20);
+    for suffix in ["", ".copy"] {
+        flip(&world.backups().join("backups").join(names[5].clone() + suffix), 20);
+    }
     let (before, two) = (world.size(), Policy { keep: Some(2), ..none.clone() });
     let said = prune(&world.open(&world.backups()), &two).unwrap_err().to_string();
     assert!(said.contains("nothing was removed") && world.size() == before, "{said}");
@@ -72,15 +74,14 @@ fn two_backups() -> (World, PathBuf) {
     for _ in 0..2 {
         (0..2).for_each(|block| world.write(block, BLOCK));
         world.back_up();
-        packs.push(record::files(&world.backups().join("packs")));
+        packs.push(world.contents());
     }
-    let is_it = |path: &&PathBuf| !packs[0].contains_key(*path);
-    let pack = packs[1].keys().filter(is_it).min_by_key(|path| packs[1][*path].len());
+    let pack = packs[1].iter().find(|path| !packs[0].contains(path));
     (world, pack.unwrap().clone())
 }
 
 /// Returns the error of a `prune`, which must have changed nothing.
-fn refusal(world: &World, policy: &Policy) -> String {
+pub(super) fn refusal(world: &World, policy: &Policy) -> String {
     let before = record::files(&world.backups());
     let error = prune(&world.open(&world.backups()), policy).unwrap_err();
     assert!(record::files(&world.backups()) == before);
@@ -116,10 +117,13 @@ fn prune_mends_a_damaged_list() {
     (0..9).for_each(|block| world.write(block, 1000));
     world.back_up();
     let whole = record::files(&world.backups().join("packs"));
-    let (pack, bytes) = whole.iter().next().unwrap();
-    for compact in [false, true] {
+    let (pack, list) = (&world.contents()[0], &world.files("list")[0]);
+    for (compact, has_list) in [(false, false), (true, false), (false, true), (true, true)] {
+        if !has_list {
+            fs::remove_file(list).unwrap();
+        }
         // Two digests, and a length between them.
-        [20, 6 + 3 * 36, 20 + 6 * 36].iter().for_each(|back| flip(pack, bytes.len() - back));
+        [20, 6 + 3 * 36, 20 + 6 * 36].iter().for_each(|back| flip_end(pack, *back));
         world.restore(&world.first, false).unwrap();
         prune(&world.open(&world.backups()), &Policy { compact, ..Policy::default() }).unwrap();
         assert!(record::files(&world.backups().join("packs")) == whole);
@@ -138,4 +142,25 @@ fn backups_of_another_cluster_do_not_displace_the_newest() {
     }
     let said = refusal(&world, &Policy { keep: Some(1), ..Policy::default() });
     assert!(said.contains("is of another cluster"), "{said}");
+}
+
+#[test]
+fn without_room_for_its_index_prune_removes_nothing() {
+    const NAME: &str = "pruning::without_room_for_its_index_prune_removes_nothing";
+    const NOWHERE: &str = "/dev/null/none";
+    // Only another process can have another environment.
+    if std::env::var_os("TMPDIR").is_none_or(|dir| dir != NOWHERE) {
+        let mut child = std::process::Command::new(std::env::current_exe().unwrap());
+        let said = child.arg(NAME).env("TMPDIR", NOWHERE).output().unwrap().stdout;
+        let said = String::from_utf8(said).unwrap();
+        return assert!(said.contains(" 1 passed"), "{said}");
+    }
+    let mut world = differences::large();
+    for _ in 0..2 {
+        world.write(0, 600);
+        world.back_up();
+    }
+    let said = refusal(&world, &Policy { keep: Some(1), ..Policy::default() });
+    assert!(said.contains("nothing was removed") && said.contains("Set TMPDIR"), "{said}");
+    world.restore(&world.first, false).unwrap();
 }

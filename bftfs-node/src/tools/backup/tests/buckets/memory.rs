@@ -45,6 +45,15 @@ impl Memory {
         self.objects.lock().keys().filter(|key| key.starts_with(prefix)).cloned().collect()
     }
 
+    /// The packs of contents.
+    pub(super) fn contents(&self) -> Vec<String> {
+        let lists = self.keys("packs/");
+        lists
+            .iter()
+            .filter_map(|key| Some(format!("{}.pack", key.strip_suffix(".list")?)))
+            .collect()
+    }
+
     pub(super) fn unlock(&self) {
         self.objects.lock().retain(|key, _| !key.starts_with("locks/"));
     }

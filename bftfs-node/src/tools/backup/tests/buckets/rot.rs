@@ -15,17 +15,24 @@ fn reads_that_fail_for_fifteen_seconds_are_no_damage() {
 
 #[test]
 fn a_pack_whose_end_is_unreadable_or_cut_off_gives_the_blocks_before() {
-    // Packs that begin amid a file, and values of many lengths.
-    for (pack_bytes, step) in [(4 << 20, 0), (u64::MAX, 100)] {
+    // Packs that begin amid a file, values of many lengths, and the packs of earlier releases.
+    for (pack_bytes, step, is_mixed) in
+        [(4 << 20, 0, true), (u64::MAX, 100, true), (4 << 20, 100, false)]
+    {
         let (mut world, bucket) = (World::new(), Memory::new(pack_bytes));
         for every in [1, 7] {
             let blocks = (0..300_u16).step_by(every);
             blocks.for_each(|n| world.write(n.into(), BLOCK - step * usize::from(n)));
-            Job::backup(&mut world).run(&bucket).unwrap();
+            if is_mixed {
+                world.back_up_mixed(&bucket.open(Access::Create).unwrap());
+            } else {
+                Job::backup(&mut world).run(&bucket).unwrap();
+            }
         }
-        let whole = bucket.open(Access::List).unwrap().packs().unwrap();
-        for (pack, name) in whole.names.iter().enumerate() {
-            let (key, cut) = (format!("packs/{name}"), bucket.copy());
+        let whole = bucket.open(Access::List).unwrap().packs(Purpose::Read).unwrap();
+        let packs = whole.all.iter().enumerate().filter(|(_, pack)| pack.kind == Kind::Contents);
+        for (number, pack) in packs {
+            let (key, cut) = (format!("packs/{}", pack.files.first()), bucket.copy());
             let end = (bucket.objects.lock()[&key].len() - 50_000) & !0xffff;
             cut.objects.lock().get_mut(&key).unwrap().truncate(end);
             let rotten = bucket.open_with(Access::List, move |_, request| {
@@ -33,13 +40,29 @@ fn a_pack_whose_end_is_unreadable_or_cut_off_gives_the_blocks_before() {
                     .then_some(ObjectFailure::Broken)
             });
             for dir in [rotten, cut.open(Access::List)] {
-                let packs = dir.unwrap().packs().unwrap();
-                assert_eq!(packs.unusable.len(), 1);
-                for place in whole.list(pack).unwrap() {
+                let packs = dir.unwrap().packs(Purpose::Verify).unwrap();
+                assert_eq!(packs.all.iter().filter(|pack| pack.is_doubtful()).count(), 1);
+                for place in whole.list(number).unwrap() {
                     let is_left = place.at + u64::from(place.len) <= end as u64;
                     assert_eq!(packs.read(&place.digest).is_ok(), is_left, "{place:?} of {end}");
                 }
             }
         }
     }
+}
+
+#[test]
+fn only_the_first_of_many_busy_objects_is_waited_for_long() {
+    let (world, bucket, _) = scene_with(1);
+    let busy = bucket.contents();
+    let (count, busy) = (u32::try_from(busy.len()).unwrap(), Arc::new(busy));
+    let dir = bucket.open_with(Access::Read, move |_, request| {
+        matches!(request, Request::Get(name, _) if busy.contains(name))
+            .then_some(ObjectFailure::Busy)
+    });
+    let found = verify(&dir.unwrap(), &world.first, None).unwrap();
+    assert!(!found.is_damaged() && found.unchecked.len() == count as usize, "{found:?}");
+    let waited: Duration = bucket.pauses.lock().iter().sum();
+    let others = (count - 1) * Duration::from_millis(15_750);
+    assert_eq!(waited, Duration::from_millis(301_750) + others);
 }

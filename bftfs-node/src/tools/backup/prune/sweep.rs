@@ -1,0 +1,192 @@
+//! Finding the blocks that backups need, and removing the others.
+//!
+//! A pack goes only after its live blocks are durable in another. One that the place has refused
+//! never goes, and never counts as a copy.
+
+use anyhow::Context as _;
+use bftfs_state::Digest;
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::tools::backup::directory::Directory;
+use crate::tools::backup::packs::{Kind, Pack, Packs, Place};
+use crate::tools::backup::unchecked::is_unchecked;
+use crate::tools::progress::progress_bar;
+use crate::tools::scratch::Scratch;
+
+/// A pack is written anew when more than one in so many of its bytes are dead.
+const DEAD_PART: u64 = 5;
+
+/// The blocks that stay.
+pub(super) struct Live<'a> {
+    packs: &'a Packs,
+    compact: bool,
+    blocks: Scratch<Needed>,
+    /// Their size in each pack.
+    bytes: Vec<u64>,
+    /// A pack goes although not all its blocks are known. It may have the only intact copy of one.
+    loses_unknown: bool,
+}
+
+#[derive(Clone, Copy, Serialize, Deserialize)]
+struct Needed {
+    kind: Kind,
+    /// Of several places, the pack and the offset of one that suffices. Without it, all stay.
+    chosen: Option<(usize, u64)>,
+}
+
+impl Needed {
+    fn stays_at(self, place: &Place) -> bool {
+        self.chosen.is_none_or(|chosen| chosen == (place.pack, place.at))
+    }
+}
+
+impl<'a> Live<'a> {
+    pub(super) fn new(packs: &'a Packs, compact: bool) -> Self {
+        let is_lost = |pack| is_unknown(pack) && pack.refusal().is_none();
+        let loses_unknown = packs.has_holes || compact && packs.all.iter().any(is_lost);
+        let (blocks, bytes) = (Scratch::bounded(), vec![0; packs.all.len()]);
+        Self { packs, compact, blocks, bytes, loses_unknown }
+    }
+
+    /// Adds the blocks of a backup. One that lacks a block must not displace a whole one.
+    pub(super) fn keep(&mut self, root: Digest) -> anyhow::Result<()> {
+        let packs = self.packs;
+        packs.walk(root, |digest, kind| {
+            // The same bytes can be contents and metadata.
+            let before = self.blocks.get(&digest.0)?;
+            if before.is_some_and(|before| before.kind >= kind) {
+                return Ok(false);
+            }
+            let places = packs.places(&digest)?;
+            let is_doubtful = places.iter().any(|it| packs.all[it.pack].is_doubtful());
+            if self.loses_unknown || is_doubtful || places.is_empty() {
+                packs.read(&digest)?;
+            }
+            let needed = Needed { kind, chosen: self.choose(kind, places.clone()) };
+            for place in &places {
+                let bytes = |it: Needed| if it.stays_at(place) { place.len.into() } else { 0_u64 };
+                self.bytes[place.pack] += bytes(needed);
+                self.bytes[place.pack] -= before.map_or(0, bytes);
+            }
+            self.blocks.set(&digest.0, &needed)?;
+            Ok(true)
+        })
+    }
+
+    fn choose(&self, kind: Kind, mut places: Vec<Place>) -> Option<(usize, u64)> {
+        let packs = self.packs;
+        if places.len() < 2 {
+            return None;
+        }
+        let has_two = kind == Kind::Metadata && packs.all[places[0].pack].kind == kind;
+        places.sort_by_key(|place| self.must_go(&packs.all[place.pack]));
+        let found = places.into_iter().find(|place| {
+            packs.all[place.pack].refusal().is_none()
+                && if has_two {
+                    packs.has_two_intact_files(place.pack)
+                } else {
+                    packs.read_at(place).is_ok()
+                }
+        });
+        found.map(|place| (place.pack, place.at))
+    }
+
+    /// Whether a pack lacks a file or an intact end, or may vanish.
+    fn must_go(&self, pack: &Pack) -> bool {
+        let is_flawed = match pack.kind {
+            Kind::Contents => pack.is_doubtful(),
+            Kind::Metadata => !pack.faults.is_empty() || pack.files.with_blocks().count() < 2,
+        };
+        is_flawed || self.packs.folder.is_doomed(&pack.files.first())
+    }
+
+    /// The packs that go. Those without live blocks are first: the disk may be full.
+    pub(super) fn sparse(&self) -> anyhow::Result<Vec<usize>> {
+        let goes = |&number: &usize| {
+            let (pack, live) = (&self.packs.all[number], self.bytes[number]);
+            if is_unknown(pack) {
+                return self.compact;
+            }
+            let tolerated = if self.compact { 0 } else { pack.bytes / DEAD_PART };
+            let is_checked = self.compact && pack.kind == Kind::Metadata;
+            pack.bytes - live > tolerated
+                || self.must_go(pack)
+                || is_checked && !self.packs.has_two_intact_files(number)
+        };
+        let mut sparse: Vec<_> = (0..self.bytes.len()).filter(goes).collect();
+        self.packs.folder.check_reachable()?;
+        sparse.sort_by_key(|number| self.bytes[*number]);
+        Ok(sparse)
+    }
+
+    /// Removes the `sparse` packs, and returns the size of their dead blocks. A pack with a live
+    /// block that cannot be read stays, and gives an error at the end.
+    pub(super) fn sweep(&self, dir: &Directory, sparse: &[usize]) -> anyhow::Result<u64> {
+        let Packs { folder, all, .. } = self.packs;
+        // The copy that stays may be in a pack of a killed command.
+        folder.sync_names()?;
+        folder.remove_unfinished()?;
+        let bar = progress_bar("compacting");
+        bar.set_length(sparse.iter().map(|number| self.bytes[*number]).sum());
+        let (mut writer, mut emptied, mut moved) = (dir.writer(), Vec::new(), 0);
+        let (mut freed, mut failure) = (0, None);
+        let refused = all.iter().filter(|pack| pack.refusal().is_some());
+        writer.refused.extend(refused.map(|pack| pack.files.hash.clone()));
+        for (done, &number) in (1..).zip(sparse) {
+            let (pack, live) = (&all[number], self.bytes[number]);
+            match self.read_live(number) {
+                Ok(blocks) if pack.refusal().is_none() => {
+                    for (kind, digest, bytes) in blocks {
+                        writer.add(kind, &digest, &bytes)?;
+                    }
+                    emptied.push(&pack.files);
+                    (moved, freed) = (moved + live, freed + pack.bytes - live);
+                }
+                Ok(_) => {}
+                Err(why) => failure = Some(dir.if_reachable(Ok(why))?),
+            }
+            bar.inc(live);
+            if moved == 0 || moved >= dir.pack_bytes || done == sparse.len() {
+                writer.finish()?;
+                folder.sync_names()?;
+                // A new pack with the same blocks as an old one has taken its place.
+                emptied.retain(|files| !writer.hashes.values().any(|hash| *hash == files.hash));
+                emptied.drain(..).try_for_each(|files| files.remove(folder))?;
+                moved = 0;
+            }
+        }
+        let staying =
+            (0..all.len()).filter(|it| !all[*it].faults.is_empty() && !sparse.contains(it));
+        for pack in staying
+            .map(|number| &all[number])
+            .filter(|it| !it.is_doubtful() && it.refusal().is_none())
+        {
+            writer.mend(&pack.files, false)?;
+        }
+        folder.sync_names()?;
+        let Some(why) = failure else { return Ok(freed) };
+        let verdict = if is_unchecked(&why) { "cannot be checked" } else { "is damaged" };
+        Err(why).context(format!("a backup that is kept {verdict}: run `bftfs-node backup verify`"))
+    }
+
+    fn read_live(&self, number: usize) -> anyhow::Result<Vec<(Kind, Digest, Bytes)>> {
+        let (packs, mut blocks) = (self.packs, Vec::new());
+        if self.bytes[number] == 0 || packs.all[number].refusal().is_some() {
+            return Ok(blocks);
+        }
+        for place in packs.list(number)? {
+            let needed = self.blocks.get(&place.digest.0)?.filter(|it| it.stays_at(&place));
+            let Some(Needed { kind, .. }) = needed else { continue };
+            // A bucket's metadata was fetched already.
+            let here = (kind == Kind::Contents).then(|| packs.read_at(&place).ok()).flatten();
+            blocks.push((kind, place.digest, here.map_or_else(|| packs.read(&place.digest), Ok)?));
+        }
+        Ok(blocks)
+    }
+}
+
+/// Whether a pack has a file in which no block was found.
+fn is_unknown(pack: &Pack) -> bool {
+    pack.size.is_none() && pack.bytes == 0 && pack.files.with_blocks().next().is_some()
+}
