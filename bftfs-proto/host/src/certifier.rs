@@ -4,6 +4,9 @@
 //! The replica orders an operation that does nothing. Whatever was acknowledged before comes before
 //! it, also if this replica lags or the primary lies. More such operations lead an idle cluster to
 //! its next checkpoint. Replicas of every release execute them.
+//!
+//! The replica also wants checkpoints for itself: to free its journal, and after a batch has read
+//! contents that may be cold.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -14,11 +17,14 @@ use bftfs_proto::frame::Verified;
 use bftfs_proto::message::{Answer, Checkpoint, Message, Phase, StateRoot, Tag};
 use bftfs_proto::replica::{Replica, Setup};
 use bftfs_proto::service::Service;
-use bftfs_proto::types::{Seq, Wall};
+use bftfs_proto::types::{Mono, Seq, Wall};
 use serde::{Deserialize, Serialize};
 
 /// Stable checkpoints whose certificates are kept. The store is a few behind the last one.
 const RECENT_MAX: usize = 64;
+/// After a checkpoint that followed a read of contents, no other is sought for that reason for so
+/// many nanoseconds. A cluster that reaches them more often by itself pays nothing.
+const READS_PAUSE_NANOS: u64 = 60_000_000_000;
 
 /// The requests for a checkpoint since the replica started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,6 +53,9 @@ pub struct Certifier {
     is_due: bool,
     /// The checkpoint that the replica wants for itself.
     wanted: u64,
+    /// A batch after the stable checkpoint that has read contents which may be cold.
+    read: Option<Seq>,
+    reads_paused_until: Mono,
     recent: VecDeque<(StateRoot, Vec<Checkpoint>)>,
 }
 
@@ -60,6 +69,8 @@ impl Certifier {
             is_placed: false,
             is_due: false,
             wanted: 0,
+            read: None,
+            reads_paused_until: Mono(0),
             recent: VecDeque::new(),
         }
     }
@@ -77,7 +88,22 @@ impl Certifier {
 
     /// Leads the cluster to the checkpoint that contains this batch, which frees the journal.
     pub(crate) fn hasten(&mut self, seq: Seq) {
-        self.wanted = seq.0.next_multiple_of(self.interval);
+        self.wanted = self.wanted.max(seq.0.next_multiple_of(self.interval));
+    }
+
+    /// Until a checkpoint follows a batch, a replica that restarts or lags must execute it, and the
+    /// blocks that it has read may be gone by then. An idle cluster would never get there.
+    pub(crate) fn follow_reads(&mut self, replica: &Replica<impl Service>, now: Mono) {
+        let (last, stable) = (replica.last_full_read(), replica.stable());
+        if self.read.take_if(|seq| *seq <= stable).is_some() {
+            self.reads_paused_until = now.after(READS_PAUSE_NANOS);
+        }
+        if last > stable && replica.may_lack_blocks() {
+            let seq = *self.read.get_or_insert(last);
+            if self.reads_paused_until <= now {
+                self.hasten(seq);
+            }
+        }
     }
 
     /// Whether the next operation is to be submitted at once, and not with the next tick.

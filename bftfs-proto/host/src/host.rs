@@ -292,6 +292,7 @@ impl<S: HostedService> ReplicaHost<S> {
         if policy.disk().space == DiskSpace::Scarce && self.unstored.has_long_journal() {
             self.certifier.hasten(self.replica.executed());
         }
+        self.certifier.follow_reads(&self.replica, now.mono);
         self.store.set_demand(policy.disk(), self.unstored.block_bytes());
         outputs
     }

@@ -11,7 +11,7 @@ use bftfs_state::Digest;
 use crate::config::BATCH_REQUESTS_MAX;
 use crate::message::{Batch, Fetch, Message, Request};
 use crate::service::Service;
-use crate::types::{Mono, ReplicaId};
+use crate::types::{Mono, ReplicaId, Seq};
 
 use super::Replica;
 use super::fetch::Fetching;
@@ -97,6 +97,19 @@ impl<S: Service> Replica<S> {
     #[must_use]
     pub fn awaits(&self, block: &Digest) -> bool {
         self.repair.stalled.contains(block)
+    }
+
+    /// Whether any block of this replica is cold, or known to be damaged.
+    #[must_use]
+    pub fn may_lack_blocks(&self) -> bool {
+        self.source.may_lack()
+    }
+
+    /// The last batch that has read a full block from the source; 0 if none has since the start.
+    /// Shorter blocks never go cold.
+    #[must_use]
+    pub fn last_full_read(&self) -> Seq {
+        self.execution.full_read
     }
 
     /// For how long it has waited from its start to its last input, in nanoseconds.

@@ -20,7 +20,7 @@ mod value;
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use core::cell::RefCell;
+use core::cell::{Cell, RefCell};
 use core::fmt;
 
 use bytes::Bytes;
@@ -96,7 +96,7 @@ pub struct Tree {
     pager: Option<Arc<Pager>>,
     /// [`Self::loaded_bytes`] when [`Self::unload_above`] last unloaded.
     unloaded_at: u64,
-    missed: RefCell<Vec<Digest>>,
+    fetches: Fetches,
     notes: Notes,
 }
 
@@ -126,7 +126,7 @@ impl Tree {
             pager: None,
             unloaded_at: 0,
             written: 0,
-            missed: RefCell::default(),
+            fetches: Fetches::default(),
             notes: Notes::default(),
         }
     }
@@ -179,13 +179,18 @@ impl Tree {
 
     /// The same for all such values, up to 4,096 reads.
     pub fn all_missed(&self) -> Vec<Digest> {
-        self.missed.take()
+        self.fetches.missed.take()
     }
 
     /// Whether there is one. Resets nothing.
     #[must_use]
     pub fn has_missed(&self) -> bool {
-        !self.missed.borrow().is_empty()
+        !self.fetches.missed.borrow().is_empty()
+    }
+
+    /// Returns and resets the length of the longest value that was read from the source, in bytes.
+    pub fn longest_fetched(&self) -> usize {
+        self.fetches.longest.take()
     }
 
     /// The work done with the tree so far: one step for each key looked up or changed, and for each
@@ -349,8 +354,8 @@ impl Tree {
     /// If the key is out of bounds or the value becomes too long.
     pub fn upsert(&mut self, key: &[u8], change: impl FnOnce(&mut Vec<u8>)) {
         check_key(key);
-        let (source, missed) = (self.source.clone(), core::mem::take(&mut self.missed));
-        let fetch = |digest: &Digest| fetch(source.as_deref(), digest, &missed);
+        let (source, fetches) = (self.source.clone(), core::mem::take(&mut self.fetches));
+        let fetch = |digest: &Digest| fetch(source.as_deref(), digest, &fetches);
         let new = self.edit(key, |leaf, at, freed| {
             match at {
                 Ok(at) => leaf.modify(at, freed, fetch, change),
@@ -363,7 +368,7 @@ impl Tree {
             at.is_err()
         });
         self.len += u64::from(new);
-        self.missed = missed;
+        self.fetches = fetches;
     }
 
     /// Removes `key` and its value; returns false if it has none.
@@ -493,16 +498,24 @@ impl fmt::Debug for Tree {
     }
 }
 
+/// What came of reading values from the source.
+#[derive(Clone, Default)]
+struct Fetches {
+    missed: RefCell<Vec<Digest>>,
+    longest: Cell<usize>,
+}
+
 /// Reads a value from the source. If it is missing there, records that.
 fn fetch(
     source: Option<&dyn Source>,
     digest: &Digest,
-    missed: &RefCell<Vec<Digest>>,
+    Fetches { missed, longest }: &Fetches,
 ) -> Result<Bytes, MissingValue> {
     if *digest == lost_mark().digest {
         return Err(MissingValue(*digest));
     }
-    source.and_then(|source| source.get(digest)).ok_or_else(|| {
+    let found = source.and_then(|source| source.get(digest));
+    found.inspect(|bytes| longest.set(longest.get().max(bytes.len()))).ok_or_else(|| {
         let mut missed = missed.borrow_mut();
         if missed.len() < MISSED_MAX {
             missed.push(*digest);

@@ -95,7 +95,7 @@ impl<'a> TreeEntry<'a> {
     }
 
     fn fetch(self, away: Reference) -> Result<Bytes, MissingValue> {
-        fetch(self.tree.source.as_deref(), &away.digest, &self.tree.missed)
+        fetch(self.tree.source.as_deref(), &away.digest, &self.tree.fetches)
     }
 }
 
