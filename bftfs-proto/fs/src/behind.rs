@@ -18,6 +18,7 @@
 mod absent;
 mod answers;
 mod appends;
+mod cold;
 mod credit;
 mod custody;
 mod encoded;
@@ -64,6 +65,7 @@ pub use self::rescue::Rescue;
 pub(crate) use self::route::Route;
 
 use self::appends::Appends;
+use self::cold::Ages;
 use self::credit::Credit;
 use self::custody::Custodies;
 use self::existing::{Form, Wish};
@@ -198,6 +200,7 @@ pub struct WriteBehind {
     waiting: VecDeque<(u64, Waiting)>,
     wish: Wish,
     credit: Credit,
+    pub(crate) ages: Ages,
     /// The file whose directory was asked for last.
     wished: Ino,
     /// Files for which that was refused, and whether they are known to be retained.
@@ -238,6 +241,7 @@ impl WriteBehind {
             waiting: VecDeque::new(),
             wish: Wish::default(),
             credit: Credit::default(),
+            ages: Ages::default(),
             wished: Ino(0),
             refused: BTreeMap::new(),
             blocked: VecDeque::new(),

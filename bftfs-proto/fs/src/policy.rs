@@ -5,6 +5,7 @@
 //! stepped beside the replica, by the node and by the simulator alike.
 //!
 //! - `abandoned` finds the sessions of dead mounts.
+//! - `cold` warns the holders of delegations of cold blocks.
 //! - `disk` reports a shortage of space, and its end.
 //! - `freeing` has the space of removed files freed on an idle cluster.
 //! - `history` has snapshots taken and removed in time.
@@ -15,6 +16,7 @@
 //! freed.
 
 mod abandoned;
+mod cold;
 mod disk;
 mod freeing;
 mod history;
@@ -44,10 +46,12 @@ use crate::operation::{DiskSpace, Operation};
 use crate::sessions::delegation::{Wanted, nudge_about, unsent_bytes, wanted};
 use crate::sessions::limbo::awaited_subscribers;
 
+pub(crate) use self::cold::WARNINGS;
 pub use self::disk::{DiskReport, DiskUse};
 pub use self::overdue::{Lapse, SILENCE_NANOS_MAX};
 
 use self::abandoned::Abandoned;
+use self::cold::Warner;
 use self::disk::Disk;
 use self::freeing::Freeing;
 use self::history::HistoryWatch;
@@ -106,6 +110,7 @@ pub struct ReplicaPolicy {
     history: HistoryWatch,
     time: OrderingTime,
     overdue: Overdue,
+    warner: Warner,
 }
 
 impl ReplicaPolicy {
@@ -129,6 +134,7 @@ impl ReplicaPolicy {
             history: HistoryWatch::default(),
             time: OrderingTime::default(),
             overdue: Overdue::default(),
+            warner: Warner::default(),
         }
     }
 
@@ -158,6 +164,11 @@ impl ReplicaPolicy {
         self.history.local_bytes = bytes;
     }
 
+    /// For such a replica: new contents stay on its disk for at least so many nanoseconds.
+    pub fn set_settle_nanos(&mut self, nanos: u64) {
+        self.warner.settle_nanos = nanos;
+    }
+
     /// What follows from the last measurement of the disk.
     #[must_use]
     pub fn disk(&self) -> DiskReport {
@@ -185,6 +196,9 @@ impl ReplicaPolicy {
                 Some(PolicyOutput::Nudge(replica.client_of(session)?, Box::new(nudge)))
             });
             outputs.extend(nudges);
+        }
+        if replica.may_lack_blocks() {
+            outputs.extend(self.warner.warnings(now.mono, replica));
         }
         self.make_room_for_sessions(replica);
         if self.reporter.is_free() {

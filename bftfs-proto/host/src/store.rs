@@ -39,6 +39,11 @@ pub trait HostStore: fmt::Debug + Send {
         None
     }
 
+    /// How long new contents stay on the local disk at least, in nanoseconds.
+    fn settle_nanos(&self) -> u64 {
+        0
+    }
+
     /// Notes what the replica reports of its disk, and the size of the next checkpoints' blocks.
     fn set_demand(&self, _report: DiskReport, _block_bytes: u64) {}
 

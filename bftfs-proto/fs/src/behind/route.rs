@@ -16,6 +16,7 @@ use crate::errno::Errno;
 use crate::operation::{Operation, Outcome, Response, access};
 
 use super::absent::ALL;
+use super::cold::Way;
 use super::credit::FILE_BYTES_MAX;
 use super::held::{Executed, Missing};
 use super::locks::{is_of_locks, locked_file, with_class, without_class};
@@ -172,17 +173,25 @@ impl WriteBehind {
     /// Executes a change and logs it, once there is room for it. One that is too large for the link
     /// is answered when the replicas have it.
     fn change(&mut self, last: Ino, submission: Submission, mut call: Call) -> Option<Outcome> {
+        let tree = self.held.get(&last)?.tree();
+        let Way::Logged(widened) = self.ages.way(self.now, tree, &call.operation) else {
+            return self.leave_to_replicas(last, submission);
+        };
+        let written = self.ages.written_by(self.now, tree, &call.operation);
+        let widened =
+            widened.map(|operation| Call { credentials: call.credentials.clone(), operation });
+        let bytes = widened.as_ref().map_or(submission.bytes, Call::encoded_len);
         // The replicas would refuse it in the log, and all changes after it.
-        if submission.bytes > CALL_BYTES_MAX || !call.operation.may_be_logged() {
+        if bytes > CALL_BYTES_MAX || !call.operation.may_be_logged() {
             return self.leave_to_replicas(last, submission);
         }
-        let unsent = self.log.bytes() + size_in_log(submission.bytes);
+        let unsent = self.log.bytes() + size_in_log(bytes);
         let is_carried = self.pace.carries(self.now, unsent);
         let is_full = self.log.rewrites_much() || !is_carried && !self.log.is_empty();
         if is_full || !self.blocked.is_empty() {
             return self.block(submission);
         }
-        let (charge, left) = (charge(&call.operation, submission.bytes), self.budget_left());
+        let (charge, left) = (charge(&call.operation, bytes), self.budget_left());
         let (mut changed, is_durable) = (changed(&mut call.operation), is_durable(&call.operation));
         self.probe_level(&call.operation);
         let (time, held) = (self.terms.clock.time(self.now), self.held.get_mut(&last)?);
@@ -204,8 +213,10 @@ impl WriteBehind {
         if outcome.is_err() {
             return Some(outcome);
         }
-        let Submission { ticket, call, bytes, since, .. } = submission;
+        let Submission { ticket, call, since, .. } = submission;
         let rewritten = self.log.rewrites.count(&call.operation, &outcome);
+        let call = widened.unwrap_or(call);
+        self.ages.note(self.now, written);
         let entry =
             Entry { last, time, call, bytes, charge, steps, rewritten, changed, made, is_durable };
         self.custodies.new_names.note(&entry, &self.log);

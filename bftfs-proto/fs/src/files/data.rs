@@ -50,7 +50,7 @@ pub(crate) fn pieces(mut offset: u64, mut length: usize) -> impl Iterator<Item =
 
 /// The offset and data of each run, cut off at `end`. `None` if the runs do not account for all of
 /// `data`, or exceed the largest offset.
-fn place_runs<'a>(
+pub(crate) fn place_runs<'a>(
     mut offset: u64,
     runs: &[(u32, u32)],
     mut data: &'a [u8],

@@ -3,6 +3,7 @@
 mod appends;
 mod atime;
 mod closes;
+mod cold;
 mod compression;
 mod custody;
 mod custody_overlaps;

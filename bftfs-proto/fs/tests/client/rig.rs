@@ -65,7 +65,7 @@ pub(crate) struct Request {
     pub(crate) sent_at: u64,
     at: usize,
     number: u64,
-    encoded: Bytes,
+    pub(crate) encoded: Bytes,
     state: State,
     result: Option<Result<Bytes, Failure>>,
 }

@@ -1,8 +1,10 @@
 //! The policies of the replicas: they report their level and that they vote, nudge holders, and
 //! reclaim.
 
+use bftfs_fs::nudged_delegation;
 use bftfs_fs::policy::{PolicyOutput, ReplicaPolicy, TICK_NANOS};
 use bftfs_proto::engine::{Input, To};
+use bftfs_proto::message::Message;
 use bftfs_proto::types::{Principal, ReplicaId};
 
 use crate::clock::MILLI;
@@ -53,7 +55,11 @@ impl<W: Workload> World<W> {
                     self.input(id, Input::Message(me, *report))?;
                 }
                 PolicyOutput::Nudge(client, nudge) => {
-                    self.reach_by(id, Branch::Wanted);
+                    if let Message::Nudge(_, about) = &*nudge
+                        && nudged_delegation(about).is_some()
+                    {
+                        self.reach_by(id, Branch::Wanted);
+                    }
                     self.send_from(id, To::One(Principal::Client(client)), &nudge);
                 }
                 PolicyOutput::Reclaims(..) => self.reach_by(id, Branch::Reclaim),

@@ -15,14 +15,14 @@ use super::net::*;
 
 const TIMEOUT: u64 = 30 * SECOND;
 
-fn lose_on(net: &Net, hosts: impl IntoIterator<Item = usize>) {
+pub(crate) fn lose_on(net: &Net, hosts: impl IntoIterator<Item = usize>) {
     for host in hosts.into_iter().map(|at| &net.hosts[at]) {
         let values = host.replica.tree().prefix(&[]).filter_map(|(_, value)| value.away());
         values.for_each(|digest| host.blocks.damage(digest));
     }
 }
 
-fn set_buckets(net: &mut Net, work: bool) {
+pub(crate) fn set_buckets(net: &mut Net, work: bool) {
     net.hosts.iter_mut().for_each(|host| host.bucket.1 = work);
 }
 
@@ -30,12 +30,12 @@ fn read_all(ino: Ino, touch: Touch) -> Operation {
     Operation::Read { ino, offset: 0, length: BLOCKS * BLOCK, touch }
 }
 
-fn overwrite(ino: Ino, bytes: usize) -> Operation {
+pub(crate) fn overwrite(ino: Ino, bytes: usize) -> Operation {
     Operation::Write { ino, offset: 100, append: false, data: vec![7; bytes].into() }
 }
 
 /// An operation of each kind that needs the contents of this file.
-fn uses_of(net: &mut Net, ino: Ino) -> Vec<Operation> {
+pub(crate) fn uses_of(ino: Ino, target: Ino) -> Vec<Operation> {
     let cut = SetAttributes { size: Some(7), ..SetAttributes::default() };
     let mut uses =
         [Touch::Never, Touch::Relative, Touch::Always].map(|it| read_all(ino, it)).to_vec();
@@ -46,13 +46,13 @@ fn uses_of(net: &mut Net, ino: Ino) -> Vec<Operation> {
         Operation::WriteBack { ino, offset: 0, runs: vec![(9, 1)], data: "x".into() },
         Operation::Allocate { ino, offset: 5, length: 5, how: Allocation::Punch },
         Operation::Setattr { ino, set: cut, open: false },
-        copy(ino, create(net, "copy")),
+        copy(ino, target),
     ]);
     uses
 }
 
 #[track_caller]
-fn is_served_within(net: &mut Net, mount: usize, how: How, nanos: u64) {
+pub(crate) fn is_served_within(net: &mut Net, mount: usize, how: How, nanos: u64) {
     net.counter += 1;
     let (ticket, operation) = (net.counter, encode(Operation::Null));
     net.tell(mount, ClientInput::Submit { ticket, operation, how, deadline: Mono(u64::MAX) });
@@ -73,7 +73,7 @@ fn awaited(net: &Net) -> (u64, Option<Named>) {
 /// Each use fails in this way and time. Meanwhile another mount works, and afterwards the same one.
 fn all_fail_alone(mut net: Net, ino: Ino, why: Failure, nanos: u64) {
     let other = net.mount(2);
-    for operation in uses_of(&mut net, ino) {
+    for operation in uses_of(ino, create(&mut net, "copy")) {
         let (name, end) = (operation.name(), net.nanos + nanos);
         let ticket = net.submit_within(0, operation, TIMEOUT);
         while net.nanos <= end {
@@ -118,7 +118,7 @@ fn one_copy_is_enough() {
     for (keeper, kind) in [0, 2].into_iter().flat_map(|it| (0..10).map(move |kind| (it, kind))) {
         let (mut net, ino) = with_cold_file(4, 20 * MILLI);
         lose_on(&net, (0..4).filter(|at| *at != keeper));
-        let operation = uses_of(&mut net, ino).swap_remove(kind);
+        let operation = uses_of(ino, create(&mut net, "copy")).swap_remove(kind);
         let ticket = net.submit_within(0, operation, 3 * SECOND);
         assert!(matches!(net.wait(ticket), Some(Ok(_))), "{keeper} {kind}: {:?}", net.failures);
     }

@@ -71,6 +71,10 @@ impl HostStore for StoreBlocks {
         self.0.options.cold.then(|| self.0.index().packs.bytes(Tier::Local).1)
     }
 
+    fn settle_nanos(&self) -> u64 {
+        self.0.cold.as_ref().map_or(0, |cold| cold.settle_nanos())
+    }
+
     fn set_demand(&self, report: DiskReport, unstored_bytes: u64) {
         let (is_short, needed_bytes) = (report.space == DiskSpace::Scarce, report.needed_bytes);
         self.0.index().space.set_demand(Demand { is_short, needed_bytes, unstored_bytes });

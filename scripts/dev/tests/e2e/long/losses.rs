@@ -15,7 +15,7 @@ use bftfs_proto::config::CHECKPOINT_INTERVAL_SEQS;
 use rustix::io::Errno;
 use serde_json::Value;
 
-use super::{PATIENCE, RELEASE_0_3_0, released};
+use super::{PATIENCE, RELEASE_0_3_0, RELEASE_0_4_0, released};
 use crate::admin::admin;
 use crate::history_survives::node;
 use crate::lab::{Lab, with_cluster};
@@ -61,7 +61,11 @@ fn rot_and_an_emptied_bucket_cost_nothing() {
 fn a_cluster_that_waits_for_a_file_which_all_buckets_have_lost_comes_back() {
     with_site(|site| {
         let (lab, lost) = (site.lab, FILES[2]);
-        let mount = lab.mount_with("waits", MountMode::default(), &["--timeout", "20s"])?;
+        // A later mount would log the whole block.
+        let mut request = lab.cluster.mount_request("waits", MountMode::default())?;
+        request.programs = Some(released(RELEASE_0_4_0)?);
+        request.extra = vec!["--timeout".into(), "20s".into()];
+        let mount = lab.cluster.mount(&request)?;
         // The mount gets a delegation, and its own copy of a block.
         for _ in 0..CHECKPOINT_INTERVAL_SEQS {
             File::create(mount.point().join("cases/busy"))?.sync_all()?;
