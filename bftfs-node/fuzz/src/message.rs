@@ -141,6 +141,8 @@ fn use_message(from: Principal, message: &Message, bytes: usize) {
         | Message::Data(Data::Block(..) | Data::Lost(_))
         | Message::Offer(..)
         | Message::Offers(_)
+        | Message::AskCondition
+        | Message::Condition(_)
         | Message::Lacks(..)
         | Message::Want(_)
         | Message::Renew(..)

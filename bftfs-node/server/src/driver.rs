@@ -15,6 +15,7 @@ use bftfs_net::{Clock, Event, Events, Identity, Links, Standing};
 use bftfs_ops::{OperatorCommand, notify_ready};
 use bftfs_proto::Digest;
 use bftfs_proto::engine::{Input, Release, To};
+use bftfs_proto::message::Message;
 use bftfs_proto::types::{Mono, Now, Principal, ReplicaId, Seq, View};
 use bftfs_store::data::note_promises_ended;
 use bftfs_store::writer::{StoreWriter, WriterError};
@@ -28,6 +29,7 @@ use crate::block_socket::BlockSocket;
 use crate::certified::Certified;
 use crate::disk_space;
 use crate::evidence::Witness;
+use crate::inquiries::Inquiries;
 use crate::level::levels;
 use crate::members::MemberWatch;
 use crate::ops::organisations::Organisations;
@@ -141,6 +143,7 @@ struct Driver {
     registry_version: u64,
     members: MemberWatch,
     witness: Witness,
+    inquiries: Inquiries,
     /// The level of this program.
     level: u32,
 }
@@ -184,6 +187,7 @@ impl Driver {
             registry_version: 0,
             members: MemberWatch::new(node.me, &node.file, &node.data),
             witness: Witness::open(&node.data, node.file.id),
+            inquiries: Inquiries::default(),
             level: levels().0,
         };
         driver.replica.policy = Some(policy);
@@ -278,6 +282,9 @@ impl Driver {
 
     fn on_event(&mut self, event: Event) {
         match event {
+            Event::Message(from, message) if matches!(*message, Message::AskCondition) => {
+                self.inquiries.ask(from);
+            }
             Event::Message(from, message) => self.step(Input::Message(from, message)),
             Event::BadFrame(from) => self.step(Input::BadFrame(from)),
             Event::ClientAdded(id, key) => self.step(Input::Client(id, key)),
@@ -300,7 +307,11 @@ impl Driver {
         match done {
             Done::Journal(written) => self.replica.on_durable(written.context(JOURNAL_FAILED)?),
             Done::Store(Err(WriterError::Format(why))) => return Err(why).context(FORMAT_FAILED),
-            Done::Store(seq) => self.step(Input::CheckpointDurable(seq.context(STORE_FAILED)?)),
+            Done::Store(seq) => {
+                let seq = seq.context(STORE_FAILED)?;
+                self.inquiries.on_stored(seq);
+                self.step(Input::CheckpointDurable(seq));
+            }
             Done::Served(to, bytes) => self.step(Input::Served(to, bytes)),
         }
         Ok(())
@@ -343,7 +354,7 @@ impl Driver {
         let agreed = self.replica.level();
         ensure!(agreed <= self.level, OUTDATED);
         self.store.follow_level(agreed);
-        self.replica.collect(|_, _| {});
+        self.replica.collect(|_, output| self.inquiries.on_output(output));
         self.check_divergence();
         self.members.prepare_to_part(&self.replica);
         if let Some((records, last)) = self.replica.take_records()
@@ -385,6 +396,8 @@ impl Driver {
     }
 
     fn on_tick(&mut self) {
+        // Before any input, while all outputs are collected.
+        self.inquiries.answer(self.replica.is_ready_to_vote(), &self.blocks, &self.links);
         self.executed_at[0] = self.replica.executed();
         self.executed_at.rotate_left(1);
         self.members.expect_moves(&self.replica, &self.links);

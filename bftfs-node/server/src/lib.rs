@@ -15,6 +15,7 @@ mod driver;
 mod entry;
 pub mod evidence;
 pub mod history;
+mod inquiries;
 pub mod level;
 mod members;
 pub mod ops;

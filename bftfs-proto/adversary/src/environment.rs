@@ -85,6 +85,8 @@ impl Environment {
             | Message::Offer(..)
             | Message::Offers(_)
             | Message::AskMembers(_)
+            | Message::AskCondition
+            | Message::Condition(_)
             | Message::Lacks(..)
             | Message::Want(_) => {}
         }

@@ -142,5 +142,7 @@ pub(crate) fn kind(message: &Message) -> &'static str {
         Message::Complaint(_) => "complaint",
         Message::Offers(_) => "offers",
         Message::Lacks(..) => "lacks",
+        Message::AskCondition => "ask-condition",
+        Message::Condition(_) => "condition",
     }
 }

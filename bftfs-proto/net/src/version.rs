@@ -78,7 +78,7 @@ fn chosen_name(quic: &quinn::Connection) -> Vec<u8> {
 
 /// Whether the wire version of a connection has this kind of message.
 pub(crate) fn carries(quic: &quinn::Connection, message: &Message) -> bool {
-    if matches!(message, Message::Offers(_)) {
+    if matches!(message, Message::Offers(_) | Message::AskCondition | Message::Condition(_)) {
         return has_offers(quic);
     }
     !matches!(message, Message::Complaint(_) | Message::Lacks(..) | Message::Data(Data::Lost(_)))

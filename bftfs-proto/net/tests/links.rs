@@ -536,8 +536,8 @@ async fn a_client_tells_the_first_release_from_another_cluster() {
 
 #[tokio::test]
 async fn a_replica_gets_only_the_messages_of_its_wire_version() {
-    let all = &["ask", "complaint", "offers"][..];
-    for (version, kinds) in [(5, &all[..1]), (6, &all[..2]), (7, all)] {
+    let all = &["ask", "ask-condition", "complaint", "offers"][..];
+    for (version, kinds) in [(5, &all[..1]), (6, &["ask", "complaint"]), (7, all)] {
         let dir = Dir::new(1);
         let _zero = support::accept_only(&dir, &format!("bftfs/{version} {}", dir.file().id));
         let mut alice = Node::client(&dir, "alice");
@@ -545,6 +545,7 @@ async fn a_replica_gets_only_the_messages_of_its_wire_version() {
         let complaint = Complaint { tag: Tag::Open(5), waited_nanos: 1, missing: Vec::new() };
         alice.links.send(To::One(R0), &Message::Complaint(complaint));
         alice.links.send(To::One(R0), &Message::Offers(Vec::new()));
+        alice.links.send(To::One(R0), &Message::AskCondition);
         assert_eq!(alice.links.has_offers(ReplicaId(0)), version == 7);
         alice.links.send(To::One(R0), &Message::Ask(Tag::Open(5)));
         assert_eq!(alice.links.counters().sent.into_keys().collect::<Vec<_>>(), kinds);

@@ -1,6 +1,7 @@
 //! Blocks by digest. Any thread reads them through `map`; one at a time changes them in `append`.
 
 pub(crate) mod append;
+mod condition;
 pub(crate) mod count;
 pub(crate) mod entries;
 pub(crate) mod handles;

@@ -9,8 +9,8 @@ use bftfs_proto::config::{
 };
 use bftfs_proto::frame::{self, Verified, verify};
 use bftfs_proto::message::{
-    Answer, Batch, Body, Complaint, Data, Decided, Fetch, Lease, Message, OfferedRequest, Read,
-    SlotStatus, Status, Tag,
+    Answer, Batch, Body, Complaint, Condition, Data, Decided, Fetch, Lease, Message,
+    OfferedRequest, Read, SlotStatus, Status, Tag,
 };
 use bftfs_proto::types::{ClientId, Principal, ReplicaId, Seq, SessionId, SlotIndex, View, Wall};
 use bftfs_proto::{Digest, codec};
@@ -97,6 +97,7 @@ fn of_replicas() -> Vec<Message> {
         Message::Renewed(SessionId(1), Lease::default()),
         Message::Recall(SessionId(1), 1, Vec::new()),
         Message::Members(Vec::new()),
+        Message::Condition(Condition::default()),
     ]
 }
 
@@ -112,6 +113,7 @@ fn of_clients() -> Vec<Message> {
         Message::Complaint(complaint),
         Message::Renew(SessionId(1), Lease::default()),
         Message::Dropped(SessionId(1), 1),
+        Message::AskCondition,
     ]
 }
 

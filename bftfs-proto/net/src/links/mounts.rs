@@ -58,6 +58,8 @@ impl Topic {
             // A replica sends no client these.
             | Message::Offers(_)
             // These concern every mount of a client.
+            | Message::AskCondition
+            | Message::Condition(_)
             | Message::AskMembers(_)
             | Message::Members(_) => None,
         }

@@ -273,6 +273,8 @@ fn votes_in(cluster: &Digest, message: &Message) -> Vec<DurableVote> {
         | Message::Offer(..)
         | Message::AskMembers(_)
         | Message::Members(_)
+        | Message::AskCondition
+        | Message::Condition(_)
         | Message::Lacks(..)
         | Message::Want(_) => Vec::new(),
     }

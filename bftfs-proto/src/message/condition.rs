@@ -1,0 +1,29 @@
+//! What a replica says of its store, for those who are about to destroy a copy of the state.
+
+use serde::{Deserialize, Serialize};
+
+/// The condition of one replica's store, as far as that replica knows it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Condition {
+    /// It has fetched and stored the state. Until then, it does not know which blocks it lacks.
+    pub has_state: bool,
+    /// At least so many blocks await repair.
+    pub lacking_blocks: u64,
+    /// Its last attempt to read from its bucket has failed.
+    pub bucket_fails: bool,
+    /// The size of all its packs, which grows during a state transfer.
+    pub stored_bytes: u64,
+    /// What it has in a bucket, if it uses one.
+    pub cold: Option<ColdObjects>,
+}
+
+/// The cold packs of a replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ColdObjects {
+    /// The cold name, below which they are.
+    pub name: [u8; 16],
+    /// Their number.
+    pub count: u64,
+    /// Their total size.
+    pub bytes: u64,
+}
