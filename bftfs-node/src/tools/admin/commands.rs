@@ -7,6 +7,7 @@ mod authors;
 mod capacity;
 mod change;
 mod clients;
+mod copies;
 mod diff;
 pub(crate) mod dispatch;
 mod guard;

@@ -2,6 +2,7 @@
 //! children add methods to [`Session`].
 
 pub(crate) mod clients;
+pub(crate) mod conditions;
 mod history;
 pub(crate) mod past;
 pub(crate) mod replicas;

@@ -1,5 +1,7 @@
 //! Replicas are added, removed and replaced while users work.
 
+mod damage;
+
 use std::fs;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;

@@ -9,7 +9,10 @@
 //! the one at which an earlier round was interrupted: either the cluster waits for its vote, or the
 //! certificate in the administrator's directory has a key that the cluster does not know.
 
+mod patience;
+
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::stderr;
 use std::os::fd::AsFd as _;
@@ -25,19 +28,28 @@ use bftfs_certs::{
 use bftfs_net::ClusterFile;
 use bftfs_net::identity::Certificate;
 use bftfs_net::input::{parse_days, parse_duration};
+use bftfs_proto::message::{ColdObjects, Condition};
 use bftfs_proto::types::ReplicaId;
 use clap::Args;
 use humantime::format_duration;
-use serde_json::json;
+use serde_json::{Value, json};
 
+use self::patience::Patience;
+use super::copies;
 use super::replicas::{answers, submit, votes_within, write_members};
 use crate::tools::admin::connection::Session;
+use crate::tools::admin::connection::conditions::Said;
 use crate::tools::admin::connection::replicas::Agreed;
 
 /// How long to wait for the replicas, and for each of their replies.
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// How often to look whether a replica answers or votes.
 const PERIOD: Duration = Duration::from_millis(200);
+/// How often to ask a replica how much it has fetched, and how often to report that.
+const PROGRESS_PERIOD: Duration = Duration::from_secs(30);
+const REPORT_PERIOD: Duration = Duration::from_mins(10);
+/// How long the replicas have to tell of their stores.
+const CONDITION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A round.
 #[derive(Args)]
@@ -60,9 +72,14 @@ pub(crate) struct Refresh {
     /// Refresh at most so many replicas, and leave the others to later runs
     #[arg(long, value_name = "N")]
     most: Option<usize>,
-    /// How long each replica may take to answer, and then to vote
-    #[arg(long, value_name = "TIME", default_value = "1h", value_parser = parse_duration)]
-    patience: Duration,
+    /// How long each replica may take to answer, and then to vote. Without this, an hour, which
+    /// begins anew while the replica makes progress in fetching the state
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
+    patience: Option<Duration>,
+    /// Go on although this replica reports damage or a failing bucket, or does not tell. It may
+    /// be faulty, and lie
+    #[arg(long, value_name = "ID")]
+    ignore: Option<u32>,
     /// Days until the new certificates expire
     #[arg(long, default_value_t = 365, value_parser = parse_days)]
     days: u32,
@@ -83,6 +100,9 @@ pub(crate) fn refresh(options: &Refresh) -> anyhow::Result<()> {
     let cluster = file.cluster();
     let n = cluster.n();
     ensure!(cluster.f() > 0, "{n} replicas need each other: a round needs a cluster of 4 or more");
+    if let Some(id) = options.ignore {
+        ensure!((id as usize) < n, "there is no replica {id} to ignore: {n} have ids from 0");
+    }
     for done in 0..options.most.unwrap_or(n).min(n) {
         let visit = Visit::begin(options)?;
         let visited = visit.next().and_then(|next| match next {
@@ -170,27 +190,26 @@ impl<'a> Visit<'a> {
         let Agreed { file, .. } = &self.agreed;
         let absent = (state != State::Due).then_some(replica);
         self.session.check_presence(file, absent)?;
+        let mut abandoned = None;
         if state != State::Awaited || answers(&self.session, file, replica).is_err() {
+            abandoned = self.prepare(replica)?;
             self.give_key(replica)?;
         }
         self.tell(replica, "answers with its new key, and fetches the state");
-        ensure!(
-            votes_within(&self.session, replica, self.options.patience)?,
-            "replica {replica} does not vote yet: its log says why. Run the round again to go on \
-             waiting"
-        );
+        let said = self.await_state(replica)?;
         let seconds = started.elapsed().as_secs_f64();
         if self.options.json {
-            println!("{}", json!({ "replica": replica.0, "seconds": seconds }));
+            let report =
+                json!({ "replica": replica.0, "seconds": seconds, "abandoned": abandoned });
+            println!("{report}");
         } else {
             self.tell(replica, &format!("votes again after {seconds:.1} s"));
         }
-        Ok(())
+        self.check_copies(&BTreeMap::from([(replica, said)]))
     }
 
-    /// Has the replica's host set up anew with a new key, and the cluster accept that.
-    fn give_key(&self, replica: ReplicaId) -> anyhow::Result<()> {
-        let Refresh { dir, run, days, patience, .. } = self.options;
+    /// Checks that the replica's host may be wiped, and reports what that leaves in its bucket.
+    fn prepare(&self, replica: ReplicaId) -> anyhow::Result<Option<Value>> {
         let needed = self.session.requests()?.needed;
         ensure!(
             needed == 1,
@@ -198,6 +217,78 @@ impl<'a> Visit<'a> {
              make it. Nothing was changed: replace replica {replica} with `bftfs-certs replica` \
              and `admin replica set`, or let one administrator suffice with `admin approvals 1`"
         );
+        let file = &self.agreed.file;
+        let mut others = self.session.conditions(file, file.cluster().ids(), CONDITION_TIMEOUT)?;
+        // Its own damage ends with its host.
+        let own = others.remove(&replica);
+        self.check_copies(&others)?;
+        let Some(Said::Condition(Condition { cold, .. })) = own else {
+            eprintln!("replica {replica} does not tell whether it leaves objects in a bucket");
+            return Ok(None);
+        };
+        // Before the wipe: no later run could tell the name.
+        Ok(cold.map(|ColdObjects { name, count, bytes }| {
+            let name = format!("{:032x}", u128::from_be_bytes(name));
+            let what = format!(
+                "leaves {count} objects with {} MiB below {name}/ in its bucket. Delete them when \
+                 the round has succeeded, if the `status` of no replica shows that cold name",
+                bytes >> 20
+            );
+            self.report(replica, &what);
+            json!({ "name": name, "objects": count, "bytes": bytes })
+        }))
+    }
+
+    fn check_copies(&self, answers: &BTreeMap<ReplicaId, Said>) -> anyhow::Result<()> {
+        for warning in copies::check(answers, self.options.ignore.map(ReplicaId))? {
+            eprintln!("warning: {warning}");
+        }
+        Ok(())
+    }
+
+    /// Waits until the replica votes, and knows which blocks it lacks. Returns its last answer.
+    fn await_state(&self, replica: ReplicaId) -> anyhow::Result<Said> {
+        let (file, capacity) = (self.session.agreed()?.file, self.session.read_capacity()?);
+        let state_bytes = capacity.used_bytes.saturating_add(capacity.used_memory_bytes);
+        let mut patience = Patience::new(self.options.patience, state_bytes);
+        let (started, mut next_report, mut stored_bytes) = (Instant::now(), REPORT_PERIOD, 0);
+        loop {
+            let period = patience.left(started.elapsed()).min(PROGRESS_PERIOD);
+            let votes = votes_within(&self.session, replica, period)?;
+            let said = self.session.conditions(&file, [replica], CONDITION_TIMEOUT)?[&replica];
+            let (now, mut is_done) = (started.elapsed(), said == Said::CannotTell);
+            if let Said::Condition(condition) = said {
+                (is_done, stored_bytes) = (condition.has_state, condition.stored_bytes);
+                patience.note(now, stored_bytes);
+            }
+            let is_late = patience.left(now).is_zero();
+            if votes && (is_done || is_late || self.options.ignore == Some(replica.0)) {
+                return Ok(said);
+            }
+            ensure!(
+                !is_late,
+                "replica {replica} does not vote yet: its log says why. Run the round again to go \
+                 on waiting"
+            );
+            if now >= next_report {
+                next_report = now + REPORT_PERIOD;
+                let (stored, all) = (stored_bytes >> 20, state_bytes >> 20);
+                let what = if votes {
+                    format!("does not say yet what it lacks; `--ignore {replica}` omits this wait")
+                } else {
+                    format!(
+                        "says that it has {stored} of about {all} MiB; `--patience` sets a limit"
+                    )
+                };
+                self.report(replica, &what);
+            }
+            sleep(PERIOD);
+        }
+    }
+
+    /// Has the replica's host set up anew with a new key, and the cluster accept that.
+    fn give_key(&self, replica: ReplicaId) -> anyhow::Result<()> {
+        let Refresh { dir, run, days, patience, .. } = self.options;
         let mut next = self.agreed.file.clone();
         let known = next.replicas[replica.0 as usize];
         let new = replace_replica(dir, replica, None, *days)?;
@@ -217,12 +308,20 @@ impl<'a> Visit<'a> {
         next.replicas[replica.0 as usize] = new;
         let started = Instant::now();
         while let Err(silent) = answers(&self.session, &next, replica) {
-            ensure!(started.elapsed() < *patience, silent);
+            ensure!(started.elapsed() < patience.unwrap_or(patience::USUAL), silent);
             sleep(PERIOD);
         }
         // Whoever has the keys of several replicas can forge the answers of the cluster.
         forget_keys(dir, replica)?;
         submit(&self.session, replica, Some(new.key), new.address, Some(known.key))
+    }
+
+    /// Like [`Self::tell`], for what a log must have even beside JSON.
+    fn report(&self, replica: ReplicaId, what: &str) {
+        if self.options.json {
+            eprintln!("replica {replica} {what}");
+        }
+        self.tell(replica, what);
     }
 
     fn tell(&self, replica: ReplicaId, what: &str) {

@@ -22,6 +22,7 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
 use super::change::request;
+use super::copies;
 use crate::tools::admin::connection::replicas::Agreed;
 use crate::tools::admin::connection::{NO_ADMINISTRATOR, Session};
 
@@ -156,7 +157,24 @@ pub(super) fn check_answers(
     if new.is_some_and(is_new_machine) {
         answers(session, &next, replica)?;
     }
-    session.check_quorum(&next, replica)
+    session.check_quorum(&next, replica)?;
+    known.map_or(Ok(()), |_| warn_of_damage(session, file, replica))
+}
+
+/// Only a warning: the change destroys nothing, and no replica may keep another in its place.
+fn warn_of_damage(session: &Session, file: &ClusterFile, replica: ReplicaId) -> anyhow::Result<()> {
+    let cluster = file.cluster();
+    for (id, said) in
+        session.conditions(file, cluster.ids().filter(|id| *id != replica), PATIENCE)?
+    {
+        if let Some(damage) = copies::damage(id, &said) {
+            eprintln!(
+                "warning: {damage}. Keep the disk and the bucket of replica {replica} until that \
+                 is mended: they may have the last copy"
+            );
+        }
+    }
+    Ok(())
 }
 
 /// Checks that all other replicas answer. While one more or one less counts, there may be no

@@ -18,7 +18,7 @@ use super::{NO_ADMINISTRATOR, Session};
 /// How long the replicas have to answer.
 const PATIENCE: Duration = Duration::from_secs(10);
 /// How often to ask again.
-const PERIOD: Duration = Duration::from_millis(200);
+pub(super) const PERIOD: Duration = Duration::from_millis(200);
 /// A client numbers its reads from 1.
 const NUMBER: u64 = 0;
 
@@ -60,7 +60,7 @@ impl Session {
         let absent = self.absent(file, others, None, 0)?;
         ensure!(
             absent.is_empty(),
-            "{}. One replica may be away only if all others work",
+            "{}. One replica may be away only if all others work: repair or replace those first",
             absent.join("; ")
         );
         Ok(())
