@@ -34,11 +34,45 @@ impl Inquiries {
         self.unstored.take_if(|fetched| *fetched <= seq);
     }
 
+    fn has_state(&self, is_ready: bool) -> bool {
+        is_ready && self.unstored.is_none()
+    }
+
     /// Due with each tick, and no more often: an answer visits all packs.
     pub(crate) fn answer(&mut self, is_ready: bool, blocks: &StoreBlocks, links: &Links) {
         if !self.askers.is_empty() {
-            let answer = Message::Condition(blocks.condition(is_ready && self.unstored.is_none()));
+            let answer = Message::Condition(blocks.condition(self.has_state(is_ready)));
             mem::take(&mut self.askers).into_iter().for_each(|to| links.send(To::One(to), &answer));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bftfs_proto::engine::Snapshots;
+    use bftfs_proto::message::StateRoot;
+    use bftfs_proto::types::Wall;
+    use bftfs_proto::{Digest, Tree};
+
+    use super::*;
+
+    fn checkpoint(seq: u64, rewrite: bool) -> Output {
+        let mut tree = Tree::new();
+        let (service, members) = (tree.seal().root, Digest::ZERO);
+        let root = StateRoot { seq: Seq(seq), time: Wall(0), sessions: service, service, members };
+        let (trees, added, freed) = ([tree.snapshot(), tree.snapshot()], Vec::new(), Vec::new());
+        Output::Checkpoint(Box::new(Snapshots { root, trees, added, freed, rewrite }))
+    }
+
+    #[test]
+    fn a_fetched_state_counts_when_it_is_stored() {
+        let mut inquiries = Inquiries::default();
+        inquiries.on_output(&checkpoint(128, false));
+        assert!(inquiries.has_state(true) && !inquiries.has_state(false));
+        inquiries.on_output(&checkpoint(512, true));
+        inquiries.on_stored(Seq(128));
+        assert!(!inquiries.has_state(true));
+        inquiries.on_stored(Seq(512));
+        assert!(inquiries.has_state(true));
     }
 }
