@@ -65,16 +65,16 @@ impl Run {
         for _ in 0..count {
             let mut data = vec![0; self.random.usize(600..900)];
             self.random.fill(&mut data);
-            let (block, data) = (self.random.u64(..40), Bytes::from(data));
+            let (block, data) = (self.random.u8(..40), Bytes::from(data));
             if self.random.u8(..8) == 0 {
                 let (name, mode) = (format!("user.{}", block % 3).into(), XattrMode::Set);
                 self.world.execute(Operation::Setxattr { ino: FILE, name, value: data, mode });
                 continue;
             }
             // The whole block is replaced.
-            let data = Bytes::from([&data[..600], &data[..block as usize * 5]].concat());
+            let data = Bytes::from([&data[..600], &data[..usize::from(block) * 5]].concat());
             self.contents.insert(value_digest(&data));
-            let offset = block * BLOCK as u64;
+            let offset = u64::from(block) * BLOCK as u64;
             self.world.execute(Operation::Write { ino: FILE, offset, data, append: false });
         }
     }
@@ -204,8 +204,11 @@ impl Run {
         let refused = std::mem::take(&mut self.failures.lock().refused);
         let (dir, mut found) = (self.open(), BTreeSet::new());
         let packs = dir.packs(Purpose::Read).unwrap();
-        let mut read = |it| drop(packs.read(&it).map(|_| found.insert(it)));
-        let walk = |it: Certified| packs.each_block(it.root.service, |it, _| Ok(read(it)));
+        let mut read = |digest, _| {
+            found.extend(packs.read(&digest).ok().map(|_| digest));
+            Ok(())
+        };
+        let walk = |it: Certified| packs.each_block(it.root.service, &mut read);
         let _ends_at_a_lost_page = dir.read(name).and_then(walk);
         self.failures.lock().refused = refused;
         found
