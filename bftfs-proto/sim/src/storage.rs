@@ -13,6 +13,8 @@ mod plan;
 mod process;
 mod programs;
 mod runtime;
+#[cfg(test)]
+mod tests;
 mod troubles;
 mod world;
 

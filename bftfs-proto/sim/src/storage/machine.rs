@@ -60,8 +60,11 @@ pub(super) struct Machine {
     /// Whether its journal has rotted with an open tail, and has not been written since. That can
     /// pass for a torn write.
     pub(super) may_lack_tail: bool,
-    /// Whether its last process has ended for lack of room, which no other program had taken.
+    /// Whether its last process has ended for lack of room, and clients should have got ENOSPC.
     pub(super) is_overfull: bool,
+    /// Whether others went on while it was down, knowing of no shortage on its disk, and it has not
+    /// made a checkpoint with them since.
+    pub(super) is_returning: bool,
     /// Its newest checkpoint.
     pub(super) stored: Option<StateRoot>,
     /// The generation of the newest superblock before the last start.
@@ -103,6 +106,7 @@ impl Machine {
             has_open_tail: false,
             may_lack_tail: false,
             is_overfull: false,
+            is_returning: false,
             stored: None,
             found_generation: 0,
             unreadable: None,

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem::take;
 
-use bftfs_fs::{Call, Credentials, decode_outcome};
+use bftfs_fs::{Call, Credentials, DiskSpace, decode_outcome, reported_disk};
 use bftfs_host::HostStore as _;
 use bftfs_proto::Digest;
 use bftfs_proto::auth::MacKey;
@@ -144,6 +144,9 @@ impl StorageWorld {
                 let ended =
                     self.machines[at].run(|it| it.start(&self.cluster, &self.plan, self.now))?;
                 self.on_end(at, ended)?;
+                let reported = |it: &Process| reported_disk(it.host.tree(), self.machines[at].id);
+                let is_known = self.foremost().map(reported) == Some(DiskSpace::Scarce);
+                self.machines[at].is_returning |= self.lags(at) && !is_known;
             }
             self.with_process(at, |process| process.wake(now))?;
         }
@@ -196,7 +199,23 @@ impl StorageWorld {
         self.on_end(at, ended)
     }
 
+    /// The running replica that has executed the most.
+    fn foremost(&self) -> Option<&Process> {
+        let processes = self.machines.iter().filter_map(|machine| machine.process.as_ref());
+        processes.max_by_key(|process| process.host.executed())
+    }
+
+    fn lags(&self, at: usize) -> bool {
+        let both = self.machines[at].process.as_ref().zip(self.foremost());
+        both.is_some_and(|(own, other)| own.host.executed() < other.host.executed())
+    }
+
     fn on_stored(&mut self, at: usize, root: StateRoot) -> Result<(), Violation> {
+        // The first checkpoint of a run may be a fetched one, after which it has yet to report.
+        let is_later = |it: &Process| it.stored_count > 1;
+        if self.machines[at].process.as_ref().is_some_and(is_later) && !self.lags(at) {
+            self.machines[at].is_returning = false;
+        }
         self.note(at, &format!("has stored checkpoint {}", root.seq));
         self.trace.update(&root.service.0);
         let Machine { device, bucket, stored, is_harmed, process, .. } = &mut self.machines[at];
@@ -219,6 +238,9 @@ impl StorageWorld {
     }
 
     /// I55 (room): clients get ENOSPC before the disks of f+1 replicas are full.
+    ///
+    /// A replica that is down reports nothing. So its disk does not count if what it has missed
+    /// fills it, unless the others knew of its shortage before it returned.
     pub(super) fn on_end(
         &mut self,
         at: usize,
@@ -228,7 +250,8 @@ impl StorageWorld {
         self.note(at, &format!("{end:?}: {why}"));
         let machine = &mut self.machines[at];
         machine.due = self.now + self.rng.u64(..SECOND);
-        machine.is_overfull = end == End::NoRoom && !machine.device.files().was_shared;
+        machine.is_overfull =
+            end == End::NoRoom && !machine.device.files().was_shared && !machine.is_returning;
         self.seen.insert(match end {
             End::PowerCut => Ordeal::PowerCut,
             End::NoRoom => Ordeal::FullDisk,

@@ -1,0 +1,51 @@
+//! What I55 demands of two small disks among four.
+
+use super::*;
+use crate::coverage::Ordeal;
+
+/// The disks of the replicas 0 and 1 are small, and nothing else goes wrong.
+fn two_small_disks(seed: u64) -> StorageWorld {
+    let mut rng = Rng::with_seed(seed);
+    let plan = Plan {
+        victim: None,
+        all_crash: true,
+        disk_bytes: 50_000 * KIB,
+        reserve_bytes: 1152 * KIB,
+        cold_percent: 0,
+        ..Plan::of(&mut rng, Some(4), None)
+    };
+    let world = StorageWorld::new(plan, rng, None);
+    world.machines[0].device.files().total_bytes = 2200 * KIB;
+    world.machines[1].device.files().total_bytes = 3500 * KIB;
+    world
+}
+
+#[test]
+fn i55_excuses_a_disk_that_fills_with_what_its_replica_has_missed() {
+    for seed in 1..=3 {
+        let mut world = two_small_disks(seed);
+        world.run(SECOND / 2).unwrap();
+        (world.machines[0].process, world.machines[0].due) = (None, u64::MAX);
+        reach(&mut world, "disk 1 fills", |it| it.machines[1].is_overfull).unwrap();
+        assert!(!world.seen.contains(&Ordeal::Refusal), "one report is not believed");
+        (world.machines[0].due, world.machines[1].due) = (world.now, u64::MAX);
+        reach(&mut world, "disk 0 fills", |it| it.machines[0].device.files().was_full).unwrap();
+    }
+}
+
+#[test]
+fn i55_finds_replicas_that_report_too_late_also_after_a_return() {
+    for (seed, is_late) in [(1, false), (1, true), (2, true)] {
+        let mut world = two_small_disks(seed);
+        if is_late {
+            world.plan.reserve_bytes = 0;
+            world.machines[0].device.files().total_bytes = 3500 * KIB;
+        }
+        world.run(SECOND / 4).unwrap();
+        (world.machines[0].process, world.machines[0].due) = (None, world.now + SECOND / 2);
+        reach(&mut world, "it returns", |it| it.machines[0].is_returning).unwrap();
+        let ended =
+            reach(&mut world, "ENOSPC", |it| !is_late && it.seen.contains(&Ordeal::Refusal));
+        assert_eq!(ended.is_err_and(|why| why.starts_with("I55")), is_late, "seed {seed}");
+    }
+}
