@@ -183,8 +183,8 @@ impl Iterator for Reader {
 pub(super) fn warn_of_mark(block: &Digest) {
     if *block == lost_mark().digest {
         eprintln!(
-            "warning: this file system is INCOMPLETE: contents were lost, and reading them gives \
-             EIO. `bftfs-node lost` names the files"
+            "warning: this file system is INCOMPLETE: contents or attributes were lost, and \
+             reading them gives EIO. `bftfs-node lost` names the files"
         );
     }
 }

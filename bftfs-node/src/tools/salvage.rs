@@ -13,11 +13,11 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use anyhow::{bail, ensure};
-use bftfs_fs::salvage::{Span, fork_of, mark_lost};
+use bftfs_fs::salvage::{level_of_mark, mark_lost};
 use bftfs_node_server::level::known_level;
 use bftfs_state::{Digest, MAX_KEY, Source, Tree, TreeEntry};
 
-use self::paths::LostBytes;
+use self::paths::Losses;
 pub(super) use self::remains::{Remains, Unread};
 pub(crate) use self::replica::from_replica;
 use super::checked::check;
@@ -76,18 +76,18 @@ impl Damaged {
         })
     }
 
-    /// Reads all values, and marks the contents that are lost.
-    fn mark(&mut self) -> anyhow::Result<LostBytes> {
+    /// Reads all values, and marks the contents and attributes that are lost.
+    fn mark(&mut self) -> anyhow::Result<Losses> {
         let Self { state: Replayed { tree: marked, time, .. }, twin, remains, .. } = self;
-        let (bar, mut lost, mut unsealed) = (progress_count("reading"), LostBytes::new(), 0);
+        let (bar, mut lost, mut unsealed) = (progress_count("reading"), Losses::new(), 0);
         scan(&marked.clone(), &[&[]], |tree, key, entry| {
             bar.inc(entry.len() as u64);
-            let Some(fork) = fork_of(key) else {
+            if level_of_mark(key).is_none() {
                 return entry.try_read().map(drop).map_err(|why| remains.refusal(&why));
-            };
+            }
             let is_invented = twin.as_mut().map(|twin| differs(twin, key, entry)).transpose()?;
             if is_invented == Some(true) || entry.try_read().is_err() {
-                lost.add(fork, Span::of(tree, key), entry.len() as u64)?;
+                lost.add(tree, key, entry.len() as u64)?;
                 mark_lost(marked, key, *time);
                 unsealed = (unsealed + 1) % KEYS_AT_ONCE;
                 if unsealed == 0 {

@@ -2,7 +2,9 @@
 
 use std::fs;
 
-use bftfs_fs::{Ino, Response, SetAttributes, Touch};
+use bftfs_fs::history::HistoryChange;
+use bftfs_fs::{Ino, Response, SetAttributes, Touch, XattrMode};
+use serde_json::json;
 
 use super::store::{files_ending, pass_checkpoint};
 use super::tools::write_file;
@@ -47,7 +49,7 @@ impl Cluster {
 
     /// Exports replica 0. Returns the archive and standard error.
     #[track_caller]
-    fn export(&self, options: &[&str], status: i32) -> (PathBuf, String) {
+    pub(super) fn export(&self, options: &[&str], status: i32) -> (PathBuf, String) {
         let (mut export, archive) =
             (Command::new(env!("CARGO_BIN_EXE_bftfs-node")), self.dir.path().join("archive"));
         export.args(["export", "--cluster"]).arg(cluster_path(self.dir.path())).args(options);
@@ -133,7 +135,7 @@ fn what_a_single_replica_has_refused_stays_refused() {
     cluster.stop(0);
     let (_, report) = cluster.look("lost", 0);
     assert_eq!(report["lost"][0]["size"], 2000, "{report}");
-    assert_eq!(report["left_out"], serde_json::json!(["/file"]));
+    assert_eq!(report["left_out"], json!(["/file"]));
 }
 
 #[test]
@@ -157,9 +159,79 @@ fn what_a_single_replica_has_acknowledged_is_named_and_can_be_kept() {
     cluster.lose_contents("source");
     let (code, report) = cluster.look("lost", 0);
     assert_eq!((code, paths(&report)), (1, vec![]));
-    assert_eq!(report["left_out"], serde_json::json!(["/copy"]));
+    assert_eq!(report["left_out"], json!(["/copy"]));
     fs::remove_file(cluster.export(&["--salvage"], 3).0).unwrap();
     let (archive, _) = cluster.export(&["--salvage", "--whole-journal"], 3);
     let (_, report) = Cluster::format(1, Some(&archive), LEVEL).look("lost", 0);
     assert_eq!((paths(&report), &report["lost"][0]["size"]), (vec!["/copy"], &2001.into()));
+}
+
+fn set_attribute(client: &ClientHandle, ino: Ino, name: &'static str, value: Bytes) {
+    let set = Operation::Setxattr { ino, name: name.into(), value, mode: XattrMode::Set };
+    call(client, set, How::Ordered).unwrap();
+}
+
+#[test]
+fn a_lost_attribute_costs_only_itself() {
+    let mut old = Cluster::start(4);
+    let client = old.client("alice");
+    ["file", "former"].iter().for_each(|name| write_file(&client, name, &contents(name)));
+    mkdir(&client, "dir").unwrap();
+    let [file, former, dir] = ["file", "former", "dir"].map(|name| ino(&client, name));
+    let lost = [(ROOT, "user.r"), (dir, "security.d"), (file, "user.f"), (former, "user.p")];
+    for (ino, name) in lost.into_iter().chain([(file, "user.intact")]) {
+        set_attribute(&client, ino, name, contents(name));
+    }
+    let take = HistoryChange::Take { name: "s".into(), keep_secs: 3600 };
+    call(&old.client("admin"), Operation::ChangeHistory(take), How::Ordered).unwrap();
+    set_attribute(&client, former, "user.p", "new".into());
+    pass_checkpoint(&old, &client);
+    let get = |client: &ClientHandle, ino, name: &'static str| {
+        call(client, Operation::Getxattr { ino, name: name.into() }, How::Ordered)
+    };
+    // The journal needs it.
+    get(&client, file, "user.f").unwrap();
+    write_file(&client, "later", &contents("later"));
+    let executed = |status: &Value| status["last_executed"].as_u64();
+    let last = (0..4).filter_map(|id| executed(&old.status(id)?)).max();
+    old.wait_until(0, |status| executed(status) >= last);
+    old.stop(0);
+    lost.iter().for_each(|(_, name)| old.lose_contents(name));
+    old.lose_contents("file");
+    let (code, report) = old.look("lost", 0);
+    assert_eq!((code, paths(&report)), (1, vec!["/", "/dir", "/file", "/former"]));
+    for (at, (_, name)) in lost.iter().enumerate() {
+        let (entry, bytes) = (&report["lost"][at], if at == 2 { 2000 } else { 0 });
+        let found = ["lost_attributes", "lost_bytes", "live", "snapshots"].map(|it| &entry[it]);
+        assert_eq!(json!(found), json!([[name], bytes, at < 3, ["s"]]));
+    }
+
+    let new = Cluster::start_from(4, Some(&old.export(&["--salvage"], 3).0));
+    let client = new.client("alice");
+    for (ino, name) in &lost[..3] {
+        assert_eq!(get(&client, *ino, name), Err(Errno::EIO));
+    }
+    assert_eq!(
+        get(&client, file, "user.intact"),
+        Ok(Response::Data(contents("user.intact").into()))
+    );
+    for name in ["former", "later"] {
+        assert_eq!(read(&client, name, How::Read), Ok(contents(name)));
+    }
+}
+
+#[test]
+fn salvage_makes_up_no_acl() {
+    let mut cluster = Cluster::start(1);
+    let client = cluster.client("alice");
+    let users = (0..100).map(|uid| [2, 0, 0, 0, uid, 1, 0, 0]);
+    let [owner, others @ ..] = [1, 4, 16, 32].map(|tag| [tag, 0, 7, 0, 255, 255, 255, 255]);
+    let entries = [owner].into_iter().chain(users).chain(others);
+    let acl = Bytes::from_iter([2, 0, 0, 0].into_iter().chain(entries.flatten()));
+    set_attribute(&client, ROOT, "system.posix_acl_access", acl.clone());
+    pass_checkpoint(&cluster, &client);
+    cluster.stop(0);
+    assert!(files_ending(&cluster.data(0), "pack").iter().any(|pack| flip(pack, &acl)));
+    let (archive, said) = cluster.export(&["--salvage"], 1);
+    assert!(said.contains("ACLs") && !archive.exists(), "{said}");
 }

@@ -33,9 +33,9 @@ use crate::layout::{
     self, BLOCK_BYTES, DISK_KEY, Dentry, Garbage, INDEX_KEY, Inode, MEMORY_KEY, NAME_BYTES_MAX,
     REGISTRY_KEY, Slot, Superblock, TARGET_BYTES_MAX, table,
 };
-use crate::level::{Feature, Levels};
+use crate::level::Levels;
 use crate::operation::{AdminLogEntry, AdminRequest, DiskSpace, RegisteredClient};
-use crate::salvage::fork_of;
+use crate::salvage::level_of_mark;
 use crate::sessions::delegation::{Delegation, Holder};
 use crate::sessions::limbo::{Subscriber, Subscriptions};
 use crate::sessions::locks::{FileLocks, Record as _, SessionLocks};
@@ -70,7 +70,9 @@ pub fn check(tree: &Tree) -> Vec<Inconsistency> {
 pub fn check_with(tree: &Tree, tally: &mut dyn CheckNotes) -> Vec<Inconsistency> {
     let (view, mut tables) = (&View::new(tree, tally), Tables::default());
     let read = |key: &[u8], record: TreeEntry<'_>| {
-        tables.has_lost |= record.is_lost();
+        if record.is_lost() {
+            tables.level_of_marks = tables.level_of_marks.max(level_of_mark(key));
+        }
         if tables.read(key, record).is_none() {
             tables.damage(match record.try_read() {
                 Ok(_) => format!("key {key:02x?} or its record is malformed"),
@@ -95,8 +97,8 @@ pub fn check_with(tree: &Tree, tally: &mut dyn CheckNotes) -> Vec<Inconsistency>
     tables.check_reservations(view);
     tables.check_delegations(view);
     let level = view.get::<Levels>(layout::LEVEL_KEY).unwrap_or_default().agreed;
-    tables.require(!tables.has_lost || Feature::LostContents.holds_at(level), || {
-        format!("contents are marked as lost at level {level}")
+    tables.require(tables.level_of_marks <= Some(level), || {
+        format!("values are marked as lost at level {level}")
     });
     let more = tables.more_damages;
     tables.damages.extend((more > 0).then(|| Inconsistency(format!("{more} more are broken"))));
@@ -123,7 +125,8 @@ struct Tables {
     held: u64,
     /// The highest number of an inode or a fork.
     last_number: Option<u64>,
-    has_lost: bool,
+    /// The level that the values need which are marked as lost.
+    level_of_marks: Option<u32>,
     slots: u64,
     targets: u64,
     subscriptions: Option<Subscriptions>,
@@ -187,7 +190,7 @@ impl Tables {
     fn read(&mut self, key: &[u8], entry: TreeEntry<'_>) -> Option<()> {
         let read = || entry.try_read().ok();
         match *key.first()? {
-            _ if entry.is_lost() && fork_of(key).is_none() => return None,
+            _ if entry.is_lost() && level_of_mark(key).is_none() => return None,
             table::SUPERBLOCK if key.len() == 1 => self.superblock = Some(record(&read()?)?),
             table::INODE => {
                 let (ino, inode) = (layout::number_of(key)?, record::<Inode>(&read()?)?);

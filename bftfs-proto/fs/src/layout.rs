@@ -51,7 +51,7 @@
 //! A fork is the contents of a file. Its number is that of the file at first. A big file that is
 //! truncated gets a new fork, so that the old blocks can be removed later. Bytes without a block,
 //! or beyond the end of a short one, are zeros. No block extends beyond the size of the file.
-//! A block that salvage has marked as lost has a length but no bytes.
+//! A block or an attribute that salvage has marked as lost has a length but no bytes.
 //!
 //! Cookies count up in each directory and are never reused, so a listing continues at the right
 //! place whatever changed in between. 1 and 2 stand for `.` and `..`, which have no slot.

@@ -8,12 +8,15 @@ use bftfs_state::{Tree, TreeEntry};
 use serde::{Deserialize, Serialize};
 
 use crate::attributes::{FileType, Ino};
+use crate::files::acl::AclKind;
 use crate::history::keys::Past;
 use crate::layout::{self, Dentry, Inode, table};
 use crate::level::{Feature, Levels};
 
 /// The prefixes of the keys of all contents: of live files, and of snapshots.
 pub const CONTENTS: [&[u8]; 2] = [&[table::BLOCK], &[table::PAST, table::BLOCK]];
+/// The same for extended attributes.
+pub const ATTRIBUTES: [&[u8]; 2] = [&[table::XATTR], &[table::PAST, table::XATTR]];
 /// The same for inodes.
 pub const INODES: [&[u8]; 2] = [&[table::INODE], &[table::PAST, table::INODE]];
 /// The same for names.
@@ -29,6 +32,8 @@ pub struct Span {
 impl Span {
     /// The number that stands for the live files.
     pub const LIVE: u64 = u64::MAX;
+    /// That of the root's name.
+    pub const ALL: Self = Self { first: 0, last: Self::LIVE };
 
     /// That of the record with this key.
     #[must_use]
@@ -65,6 +70,20 @@ pub fn fork_of(key: &[u8]) -> Option<u64> {
     split(key, table::BLOCK).map(|(fork, _)| fork.0)
 }
 
+/// The file and the name of an extended attribute that can be marked as lost. An ACL cannot: other
+/// calls depend on it, and no stand-in would grant the same.
+#[must_use]
+pub fn attribute_of(key: &[u8]) -> Option<(Ino, &[u8])> {
+    split(key, table::XATTR).filter(|(_, name)| AclKind::of(name).is_none())
+}
+
+/// The level from which the value of a key can be marked as lost, if it ever can.
+#[must_use]
+pub fn level_of_mark(key: &[u8]) -> Option<u32> {
+    let of_contents = fork_of(key).map(|_| Feature::LostContents);
+    of_contents.or_else(|| attribute_of(key).map(|_| Feature::LostAttributes)).map(Feature::level)
+}
+
 /// The file to which a key belongs, if it is that of its inode, an entry, a target or an extended
 /// attribute.
 #[must_use]
@@ -73,7 +92,7 @@ pub fn ino_of(key: &[u8]) -> Option<Ino> {
     tables.into_iter().find_map(|table| Some(split(key, table)?.0))
 }
 
-/// The inode of a regular file.
+/// The inode of a file.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct FileRecord {
@@ -85,15 +104,23 @@ pub struct FileRecord {
     pub size: u64,
     /// Whether it has a name.
     pub is_named: bool,
+    /// Its type. Only a regular file has contents.
+    pub kind: FileType,
 }
 
 impl FileRecord {
-    /// `None` for any other record.
+    /// That of a regular file. `None` for any other record.
     #[must_use]
     pub fn of(key: &[u8], entry: TreeEntry<'_>) -> Option<Self> {
+        Self::of_any_type(key, entry).filter(|file| file.kind == FileType::Regular)
+    }
+
+    /// The same for all types.
+    #[must_use]
+    pub fn of_any_type(key: &[u8], entry: TreeEntry<'_>) -> Option<Self> {
         let (ino, _) = split(key, table::INODE)?;
         let Inode { kind, fork, size, nlink, .. } = layout::decode(entry);
-        (kind == FileType::Regular).then_some(Self { ino, fork, size, is_named: nlink > 0 })
+        Some(Self { ino, fork, size, is_named: nlink > 0, kind })
     }
 }
 
@@ -121,11 +148,11 @@ impl NameRecord {
     }
 }
 
-/// Marks a block as lost, and raises the level so that no program reads the mark as contents.
+/// Marks a value as lost, and raises the level so that every replica knows the mark.
 pub fn mark_lost(tree: &mut Tree, key: &[u8], now: Wall) {
     let mut levels = Levels::peek(tree);
-    if !Feature::LostContents.holds_at(levels.agreed) {
-        levels.raise(tree, Feature::LostContents.level(), now.into());
+    if let Some(level) = level_of_mark(key).filter(|level| *level > levels.agreed) {
+        levels.raise(tree, level, now.into());
         levels.store(tree);
     }
     tree.mark_lost(key);

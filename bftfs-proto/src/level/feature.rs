@@ -62,6 +62,7 @@ features! {
     2 LimboClock "Every change advances the clock of unlinked files.",
     3 BlockEdits "A write-back edits each block once, not once for each run.",
     4 LostContents "A block can be marked as lost. What needs its bytes fails with EIO.",
+    5 LostAttributes "So can the value of an extended attribute, unless it is an ACL.",
     // Snapshots and retention.
     4 RetainedOpens "An open for writing is refused if retention would refuse the writes.",
     4 FrozenTemporaries "A chmod also freezes a file that gets its retained name afterwards.",

@@ -44,9 +44,9 @@ impl Remains {
     pub(in crate::tools) fn refusal(&self, why: &dyn fmt::Display) -> anyhow::Error {
         let cause = self.first_cause().map(|cause| format!(" (first damage: {cause})"));
         anyhow!(
-            "metadata is lost or broken, and salvage leaves out only contents: {why:#}{}. Try \
-             another replica or backup. `bftfs-node backup extract` writes the files that a \
-             damaged backup still proves",
+            "metadata is lost or broken, and salvage leaves out only contents and attributes other \
+             than ACLs: {why:#}{}. Try another replica or backup. `bftfs-node backup extract` \
+             writes the files that a damaged backup still proves",
             cause.unwrap_or_default()
         )
     }

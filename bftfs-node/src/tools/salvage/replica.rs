@@ -10,7 +10,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use bftfs_fs::salvage::CONTENTS;
+use bftfs_fs::salvage::{ATTRIBUTES, CONTENTS, level_of_mark};
 use bftfs_proto::codec;
 use bftfs_proto::message::StateRoot;
 use bftfs_proto::types::ReplicaId;
@@ -69,13 +69,13 @@ pub(crate) fn from_replica(
     })
 }
 
-/// Makes up lost contents while the journal is executed.
+/// Makes up lost contents and attributes while the journal is executed.
 #[derive(Debug)]
 struct Filler {
     remains: Arc<Remains>,
     /// The file system in the checkpoint.
     root: Option<Digest>,
-    /// The lengths of its blocks of contents, once one is needed.
+    /// The lengths of the values that can be marked, once one is needed.
     lengths: Mutex<Option<Scratch<usize>>>,
     /// What lost blocks consist of at present.
     byte: Mutex<Option<u8>>,
@@ -88,8 +88,9 @@ impl Filler {
         if let (None, Some(root)) = (&*known, self.root) {
             let lengths = known.insert(Scratch::new());
             let tree = Tree::open_paged(root, self.remains.clone(), Some(0))?;
-            scan(&tree, &CONTENTS, |_, _, entry| {
-                Ok(entry.away().map_or(Ok(()), |block| lengths.set(&block.0, &entry.len()))?)
+            scan(&tree, &[CONTENTS, ATTRIBUTES].concat(), |_, key, entry| {
+                let away = level_of_mark(key).and_then(|_| entry.away());
+                Ok(away.map_or(Ok(()), |block| lengths.set(&block.0, &entry.len()))?)
             })?;
         }
         let length = known.as_ref().map_or(Ok(None), |lengths| lengths.get(&digest.0))?;

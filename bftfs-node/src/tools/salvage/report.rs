@@ -71,7 +71,10 @@ impl fmt::Display for LostFile {
             Some(path) => f.write_str(path)?,
             None => write!(f, "inode {}, which has no name", self.inode)?,
         }
-        write!(f, ": {} of {} bytes lost", self.lost_bytes, self.size)?;
+        let bytes = format!("{} of {} bytes", self.lost_bytes, self.size);
+        let attributes = self.lost_attributes.iter().map(|name| format!("attribute {name}"));
+        let parts = (self.lost_bytes > 0).then_some(bytes).into_iter().chain(attributes);
+        write!(f, ": {} lost", Vec::from_iter(parts).join(" and "))?;
         let how = if self.live { "also" } else { "only" };
         match &self.snapshots[..] {
             [] => Ok(()),

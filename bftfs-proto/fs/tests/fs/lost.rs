@@ -1,10 +1,10 @@
-//! Blocks that salvage has marked as lost.
+//! Blocks and attributes that salvage has marked as lost.
 
 use bftfs_fs::history::HistoryChange;
-use bftfs_fs::salvage::{CONTENTS, INODES, mark_lost};
+use bftfs_fs::salvage::{ATTRIBUTES, CONTENTS, INODES, mark_lost};
 use bftfs_fs::{
-    Allocation, Call, Errno, FileSystem, Ino, Operation, ROOT, Response, Sought, Touch, check,
-    decode_outcome, history,
+    Allocation, Call, Errno, FileSystem, Ino, Operation, ROOT, Response, Sought, Touch, XattrMode,
+    check, decode_outcome, history,
 };
 use bftfs_proto::service::Service as _;
 use bftfs_proto::types::{ClientId, Wall};
@@ -114,7 +114,7 @@ fn cutting_off_many_blocks_keeps_the_marks_before_them() {
 }
 
 #[test]
-fn only_contents_can_be_lost_and_only_from_level_4() {
+fn no_inode_can_be_lost_and_contents_only_from_level_4() {
     let (mut host, ..) = salvaged();
     host.tree.mark_lost(&key(&host, INODES[0], 2));
     assert_ne!(check(&host.tree), []);
@@ -124,4 +124,50 @@ fn only_contents_can_be_lost_and_only_from_level_4() {
     host.make(write(ino, 0, "x"));
     host.tree.mark_lost(&key(&host, CONTENTS[0], 0));
     assert!(check(&host.tree)[0].to_string().contains("lost at level 1"));
+}
+
+fn set(ino: Ino, name: &'static str, value: Vec<u8>) -> Operation {
+    Operation::Setxattr { ino, name: name.into(), value: value.into(), mode: XattrMode::Set }
+}
+
+#[test]
+fn a_lost_attribute_gives_eio_until_it_is_replaced_or_removed_and_needs_level_5() {
+    const NAME: &str = "security.label";
+    for (replaces, after) in
+        [(true, Ok(Response::Data(vec![2].into()))), (false, Err(Errno::ENODATA))]
+    {
+        let (mut host, _, ino) = salvaged();
+        host.root(set(ino, NAME, vec![1; BYTES])).unwrap();
+        let take = HistoryChange::Take { name: "t".into(), keep_secs: 3600 };
+        host.root(Operation::ChangeHistory(take)).unwrap();
+        let lost = key(&host, ATTRIBUTES[0], 0);
+        host.tree.mark_lost(&lost);
+        assert!(check(&host.tree)[0].to_string().contains("lost at level 4"));
+        mark_lost(&mut host.tree, &lost, Wall(host.time));
+        assert_eq!(check(&host.tree), []);
+
+        let get = Operation::Getxattr { ino, name: NAME.into() };
+        assert_eq!(host.root(get.clone()), Err(Errno::EIO));
+        assert!(!host.tree.has_missed() && host.read(ino, 0, 1) == [1][..]);
+        let remove = Operation::Removexattr { ino, name: NAME.into() };
+        host.root(if replaces { set(ino, NAME, vec![2]) } else { remove }).unwrap();
+        assert_eq!(host.root(get.clone()), after);
+        let snapshot = history::history(&host.tree).snapshots[1].number;
+        assert_eq!(host.root(get.at(snapshot).unwrap()), Err(Errno::EIO));
+    }
+}
+
+#[test]
+fn no_acl_can_be_marked_as_lost() {
+    let entries = [1_u8, 4, 16, 32].map(|tag| [tag, 0, 7, 0, 255, 255, 255, 255]);
+    let acl = [&[2, 0, 0, 0], entries.as_flattened()].concat();
+    for name in ["system.posix_acl_access", "system.posix_acl_default"] {
+        let (mut host, dir, _) = salvaged();
+        host.service.begin_at_level(&mut host.tree, 5);
+        host.root(set(dir, name, acl.clone())).unwrap();
+        let lost = key(&host, ATTRIBUTES[0], 0);
+        assert_eq!(bftfs_fs::salvage::level_of_mark(&lost), None);
+        mark_lost(&mut host.tree, &lost, Wall(host.time));
+        assert!(check(&host.tree)[0].to_string().contains("cannot be read"));
+    }
 }
