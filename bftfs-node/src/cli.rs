@@ -90,7 +90,13 @@ enum Command {
     Verify(Look),
     /// List the files whose contents a stopped replica has lost. Exit code 0 if there are none, 1
     /// if there are some, 2 if that cannot be told
-    Lost(Look),
+    Lost {
+        #[command(flatten)]
+        look: Look,
+        /// Also list the files in objects that the bucket refuses, although those may be intact
+        #[arg(long)]
+        skip_refused: bool,
+    },
     /// Add a signed backup to a directory or bucket, beside a running replica: everything that the
     /// cluster has acknowledged so far. Only what is new is copied
     Backup(Backup),
@@ -118,12 +124,16 @@ enum Command {
         /// they may have failed. Larger clusters always do
         #[arg(long, requires = "salvage")]
         whole_journal: bool,
+        /// Also leave out what is in objects that the bucket refuses, although those may be intact
+        #[arg(long, requires = "salvage")]
+        skip_refused: bool,
         /// With --salvage, print one line of JSON
         #[arg(long, requires = "salvage")]
         json: bool,
     },
     /// Make a running replica read its whole store to find damage, and wait for the result. Exit
-    /// code 0 if there is no damage, 1 if there was some; it is repaired from other replicas
+    /// code 0 if there is no damage, 1 if there was some, 2 if that cannot be told. Damage is
+    /// repaired from other replicas
     Scrub {
         /// The replica's status socket
         #[arg(long, default_value = "/var/lib/bftfs/status.sock")]
@@ -233,8 +243,14 @@ impl Stopped {
         self.id.map_or_else(|| inspect::owner(&self.cluster, &self.data), |id| Ok(ReplicaId(id)))
     }
 
-    fn salvage(&self, wanted: Wanted<'_>, whole_journal: bool) -> anyhow::Result<ExitCode> {
-        salvage::from_replica(&self.cluster, self.id()?, &self.data, wanted, whole_journal)
+    fn salvage(
+        &self,
+        wanted: Wanted<'_>,
+        whole_journal: bool,
+        skip_refused: bool,
+    ) -> anyhow::Result<ExitCode> {
+        let Self { cluster, data, .. } = self;
+        salvage::from_replica(cluster, self.id()?, data, wanted, whole_journal, skip_refused)
     }
 }
 
@@ -293,8 +309,9 @@ pub fn main() -> ExitCode {
         // The replica's files contain the data of all users.
         umask(Mode::RWXG | Mode::RWXO);
     }
-    let unchecked = matches!(command, Command::Verify(_) | Command::Lost(_))
-        || matches!(&command, Command::Backup(backup) if backup.is_check());
+    let unchecked =
+        matches!(command, Command::Verify(_) | Command::Lost { .. } | Command::Scrub { .. })
+            || matches!(&command, Command::Backup(backup) if backup.is_check());
     match execute(command) {
         Ok(code) => {
             log::flush();
@@ -354,11 +371,15 @@ fn execute(command: Command) -> anyhow::Result<ExitCode> {
             let (paths, id) = which.split()?;
             backup::run_restore(&paths, id, &what)?;
         }
-        Command::Lost(Look { which, json }) => {
-            return which.salvage(Wanted { archive: None, json }, false);
+        Command::Lost { look: Look { which, json }, skip_refused } => {
+            return which.salvage(Wanted { archive: None, json }, false, skip_refused);
         }
-        Command::Export { which, out, salvage: true, whole_journal, json } => {
-            return which.salvage(Wanted { archive: Some(&out), json }, whole_journal);
+        Command::Export { which, out, salvage: true, whole_journal, skip_refused, json } => {
+            return which.salvage(
+                Wanted { archive: Some(&out), json },
+                whole_journal,
+                skip_refused,
+            );
         }
         Command::Export { which, out, .. } => {
             let exported = export::export(&which.cluster, which.id()?, &which.data, &out)?;

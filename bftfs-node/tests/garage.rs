@@ -48,8 +48,11 @@ fn assert_unavailable(bucket: &Bucket, reason: &str) {
     for outcome in [get, bucket.put(NAME, "other".into()), bucket.delete(NAME)] {
         // Garage quotes an unknown access key, which begins with GK.
         let is_right = |why: &str| why.contains(reason) && !why.contains("GK");
-        let found = matches!(&outcome, Err(BucketError::Unavailable(why)) if is_right(why));
-        assert!(found, "{outcome:?}");
+        let error = outcome.unwrap_err();
+        assert!(
+            !matches!(error, BucketError::Lost(_)) && is_right(&error.to_string()),
+            "{error:?}"
+        );
     }
 }
 

@@ -231,7 +231,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, instance: b, job: bftfs-node}
             exp_annotations:
-              summary: The replica at b has damaged blocks that await repair
+              summary: The replica at b has damaged or refused blocks to repair
       - eval_time: 20m
         alertname: BftfsBlocksRepaired
         exp_alerts:

@@ -127,7 +127,7 @@ groups:
         for: 15m
         labels: {severity: critical}
         annotations:
-          summary: The replica at {{ $labels.instance }} has damaged blocks that await repair
+          summary: The replica at {{ $labels.instance }} has damaged or refused blocks to repair
       - alert: BftfsBlocksRepaired
         expr: increase(bftfs_store_repaired_blocks_total[1h]) > 0
         labels: {severity: warning}

@@ -100,7 +100,8 @@ impl Bucket {
         let stopping = |_| Err(BucketError::unavailable("the replica is stopping"));
         let outcome = outcome.recv().unwrap_or_else(stopping);
         outcome.map_err(|mut error| {
-            let (BucketError::Lost(why) | BucketError::Unavailable(why)) = &mut error;
+            use BucketError::{Broken, Lost, Refused, Unavailable};
+            let (Lost(why) | Unavailable(why) | Broken(why) | Refused(why)) = &mut error;
             *why = format!("cannot {verb} {name} in {self}: {why}");
             error
         })
@@ -133,7 +134,7 @@ impl BucketCalls for Bucket {
             };
             match bytes.len() as u64 {
                 got if got == asked => Ok(bytes),
-                got => Err(BucketError::Unavailable(format!("{got} of {asked} bytes arrived"))),
+                got => Err(BucketError::Broken(format!("{got} of {asked} bytes arrived"))),
             }
         })
     }

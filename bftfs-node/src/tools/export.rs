@@ -110,7 +110,7 @@ pub fn export(cluster: &Path, me: ReplicaId, data: &Path, out: &Path) -> anyhow:
         let replayed = replayed.with_context(|| format!("cannot export {}", data.display()))?;
         return write(replayed, file.id, Some(old.store.live()), &source, out);
     }
-    let replica = Journaled::open(cluster, me, data)?;
+    let replica = Journaled::open(cluster, me, data, false)?;
     let source: Arc<dyn Source> =
         Arc::new(Overlay { store: replica.store.blocks(), new: Mutex::default() });
     let replayed = replica.replay(&source)?;
@@ -129,12 +129,18 @@ pub(super) struct Journaled {
 }
 
 impl Journaled {
-    pub(super) fn open(cluster: &Path, me: ReplicaId, data: &Path) -> anyhow::Result<Self> {
+    pub(super) fn open(
+        cluster: &Path,
+        me: ReplicaId,
+        data: &Path,
+        skips_refused: bool,
+    ) -> anyhow::Result<Self> {
         let StoppedReplica { file, mut stored_data } =
             match StoppedReplica::open(cluster, me, data)? {
                 Ok(site) => site,
                 Err(damage) => bail!("{damage}"),
             };
+        stored_data.skip_refused(skips_refused);
         let (store, stored) = stored_data.store()?;
         let records = mem::replace(&mut stored_data.records, Ok(Vec::new()))?;
         let records =

@@ -14,7 +14,7 @@ use super::progress::progress_bar;
 /// damage.
 ///
 /// # Errors
-/// If no replica answers.
+/// If no replica answers, or there is no damage but blocks could not be checked.
 pub(crate) fn scrub(socket: &Path, removes_unknown: bool) -> anyhow::Result<bool> {
     if removes_unknown {
         // A scrub may take days, so a refusal must come first.
@@ -32,9 +32,10 @@ pub(crate) fn scrub(socket: &Path, removes_unknown: bool) -> anyhow::Result<bool
         }
     };
     bar.finish_and_clear();
-    let (left, repaired) = (after.damaged, after.repaired - before.repaired.min(after.repaired));
+    let (left, repaired) = (after.damaged(), after.repaired - before.repaired.min(after.repaired));
     // While the pass waits for a bad object, its blocks may be found damaged, and repaired.
-    let found = after.scrub.damaged.max((left + repaired).saturating_sub(before.damaged));
+    let found = after.scrub.damaged.saturating_sub(after.scrub.refused);
+    let found = found.max((left + repaired).saturating_sub(before.damaged()));
     let is_clean = found == 0 && left == 0;
     // A repair that began earlier may have mended blocks before the pass reached them.
     let found = if is_clean { 0 } else { found.max(left + repaired) };
@@ -43,12 +44,22 @@ pub(crate) fn scrub(socket: &Path, removes_unknown: bool) -> anyhow::Result<bool
         "{read} bytes read: {found} blocks are damaged; {repaired} have been repaired since, \
          {left} remain"
     );
-    if let Some(problem) = after.cold.and_then(|cold| cold.problem).filter(|_| !is_clean) {
+    let refused = after.scrub.refused.max(after.refused);
+    if refused > 0 {
+        println!("{refused} blocks could not be checked, because the bucket has refused them");
+    }
+    let problem = after.cold.and_then(|cold| cold.problem);
+    if let Some(problem) = problem.filter(|_| !is_clean || refused > 0) {
         eprintln!("the bucket still fails: {}", problem.replace(char::is_control, " "));
     }
-    if removes_unknown {
-        ensure!(is_clean, "no object was removed: try again when the damage is repaired");
-        remove_unknown(socket)?;
+    ensure!(
+        !is_clean || refused == 0,
+        "they may be intact: try again when the bucket serves them, or they are repaired"
+    );
+    match (removes_unknown, is_clean) {
+        (true, true) => remove_unknown(socket)?,
+        (true, false) => eprintln!("no object was removed: try again when the damage is repaired"),
+        (false, _) => {}
     }
     Ok(is_clean)
 }
@@ -77,12 +88,19 @@ const POLL: Duration = Duration::from_millis(200);
 #[derive(Deserialize)]
 struct Scrubbed {
     damaged: u64,
+    #[serde(default)]
+    refused: u64,
     repaired: u64,
     scrub: ScrubReport,
     cold: Option<ColdReport>,
 }
 
 impl Scrubbed {
+    /// The blocks that are known to be damaged.
+    fn damaged(&self) -> u64 {
+        self.damaged.saturating_sub(self.refused)
+    }
+
     fn parse(line: &str) -> anyhow::Result<Self> {
         #[derive(Deserialize)]
         struct Status {

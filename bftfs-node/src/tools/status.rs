@@ -94,6 +94,8 @@ struct SeenDisk {
 struct SeenStore {
     live_bytes: u64,
     damaged: u64,
+    #[serde(default)]
+    refused: u64,
     cold: Option<ColdReport>,
 }
 
@@ -190,8 +192,11 @@ impl Seen {
         let (free, live) = (mebibytes(self.disk.free_bytes), mebibytes(self.store.live_bytes));
         line("disk", format!("{free} MiB free{scarce}; {live} MiB stored"));
         self.store.cold.iter().for_each(|cold| cold_lines(cold, &mut line));
-        if self.store.damaged > 0 {
-            line("DAMAGED", format!("{} blocks await repair", self.store.damaged));
+        if let damaged @ 1.. = self.store.damaged.saturating_sub(self.store.refused) {
+            line("DAMAGED", format!("{damaged} blocks await repair"));
+        }
+        if let refused @ 1.. = self.store.refused {
+            line("REFUSED", format!("{refused} blocks cannot be read from the bucket"));
         }
         let days = self.certificate_days.map(|days| format!("{days} days left"));
         line("certificate", days.unwrap_or_else(|| "cannot be read".to_owned()));

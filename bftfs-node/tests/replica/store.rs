@@ -1,7 +1,8 @@
 //! Tests what only a process does with its store.
 
 use std::fs;
-use std::io::Write as _;
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::TcpListener;
 use std::os::unix::fs::FileExt as _;
 
 use bftfs_dev::wait_until;
@@ -250,4 +251,64 @@ fn unknown_objects_are_shown_and_a_scrub_removes_them_on_request() {
     assert!(run("status").contains(name) && run("status").contains("2 objects"));
     assert!(run("scrub --remove-unknown").ends_with("2 unknown objects were removed\n"));
     assert!(own.iter().all(|it| it.exists()) && !strays.iter().any(|it| it.exists()));
+}
+
+/// Writes the settings of a server that refuses these objects, and has no others.
+fn refusing_server(settings: &Path, objects: Vec<PathBuf>) {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let endpoint = format!("endpoint = 'http://{}'", listener.local_addr().unwrap());
+    fs::write(settings, endpoint + "\nbucket = 'b'\naccess_key = 'a'\nsecret_key = 's'").unwrap();
+    std::thread::spawn(move || {
+        for mut stream in listener.incoming().map(Result::unwrap) {
+            let lines = BufReader::new(&stream).lines().map_while(Result::ok);
+            let head: String = lines.take_while(|line| !line.is_empty()).collect();
+            let is_asked = |it: &PathBuf| head.contains(it.file_name().unwrap().to_str().unwrap());
+            let (status, code) = if objects.iter().any(is_asked) {
+                (403, "InvalidObjectState")
+            } else {
+                (404, "NoSuchKey")
+            };
+            let _ = write!(stream, "HTTP/1.1 {status} No\r\n\r\n<Code>{code}</Code>");
+        }
+    });
+}
+
+#[test]
+fn no_command_takes_a_refused_object_for_damage() {
+    let mut cluster = filled(1, 40, PIECE_BYTES);
+    let (mut command, bucket) = with_bucket(&cluster, 0);
+    cluster.stop(0);
+    cluster.replicas[0] = Some(command.spawn().unwrap());
+    cluster.wait_until(0, |status| status["store"]["cold"]["packs"] == 1);
+    cluster.stop(0);
+    let settings = cluster.dir.path().join("cold.toml");
+    refusing_server(&settings, files_ending(&bucket, "pack"));
+    cluster.replicas[0] = Some(cluster.command(0).arg("--cold").arg(settings).spawn().unwrap());
+    cluster.wait_until(0, |_| true);
+    let node = || Command::new(env!("CARGO_BIN_EXE_bftfs-node"));
+    let socket = cluster.data(0).join("status.sock");
+    let scrub = || node().args(["scrub", "--remove-unknown", "--socket"]).arg(&socket).output();
+    let output = scrub().unwrap();
+    let said = String::from_utf8_lossy(&output.stdout);
+    assert_eq!(output.status.code(), Some(2), "{output:?}");
+    assert!(said.contains(" 0 blocks are damaged") && said.contains("31 blocks could not be"));
+    assert!(!said.contains("removed"), "{said}");
+    cluster.stop(0);
+    assert_eq!(scrub().unwrap().status.code(), Some(2), "no replica answers");
+
+    for verb in ["verify", "lost"] {
+        let (code, said) = cluster.look(verb, 0);
+        assert!(code == 2 && said.to_string().contains("may be intact"), "{verb}: {code} {said}");
+    }
+    for (options, code) in [(&[][..], 2), (&["--salvage"], 1)] {
+        let (archive, said) = cluster.export(options, code);
+        assert!(said.contains("InvalidObjectState") && !said.contains("damaged"), "{said}");
+        assert!(!archive.exists());
+    }
+    let mut lost = node();
+    lost.args(["lost", "--skip-refused", "--cluster"]).arg(cluster_path(cluster.dir.path()));
+    let output = lost.arg("--data").arg(cluster.data(0)).output().unwrap();
+    assert!(output.status.code() == Some(1) && output.stdout.starts_with(b"/f: "), "{output:?}");
+    let (archive, said) = cluster.export(&["--salvage", "--skip-refused"], 3);
+    assert!(archive.exists() && said.matches("is skipped").count() == 1, "{said}");
 }

@@ -61,9 +61,15 @@ pub enum BucketError {
     /// The store says that the object is absent, or shorter than the range. That is damage.
     #[error("{0}")]
     Lost(String),
-    /// Any other failure. It says nothing about the object, so try again later.
+    /// Any failure but those below. It says nothing about the object, so try again later.
     #[error("{0}")]
     Unavailable(String),
+    /// The store has failed, or broken off its answer. If it keeps doing so, that is damage.
+    #[error("{0}")]
+    Broken(String),
+    /// The store will not serve this call, however often it is asked. The object may be intact.
+    #[error("{0}")]
+    Refused(String),
 }
 
 impl BucketError {
@@ -91,11 +97,18 @@ pub fn is_unavailable(error: &io::Error) -> bool {
     error.kind() == UNAVAILABLE
 }
 
+/// Whether a block is in an object that the bucket refuses. It is repaired like a damaged one, so
+/// the error has the same kind.
+pub(crate) fn is_refused(error: &io::Error) -> bool {
+    matches!(error.get_ref().and_then(|it| it.downcast_ref()), Some(BucketError::Refused(_)))
+}
+
 pub(crate) fn to_io(error: &BucketError) -> io::Error {
-    match error {
-        BucketError::Lost(_) => io::Error::new(io::ErrorKind::InvalidData, error.to_string()),
-        BucketError::Unavailable(_) => io::Error::new(UNAVAILABLE, error.to_string()),
-    }
+    let kind = match error {
+        BucketError::Lost(_) | BucketError::Refused(_) => io::ErrorKind::InvalidData,
+        BucketError::Unavailable(_) | BucketError::Broken(_) => UNAVAILABLE,
+    };
+    io::Error::new(kind, error.clone())
 }
 
 /// A duty that failed because of the bucket has done nothing, and does not hold up the others.

@@ -1,7 +1,7 @@
 //! Cold packs: full packs of contents in a bucket. `docs/on-disk.md` has the rules C1 to C8.
 
 pub(crate) mod backoff;
-mod failures;
+pub(crate) mod failures;
 pub(crate) mod health;
 pub(crate) mod loose;
 pub(crate) mod objects;

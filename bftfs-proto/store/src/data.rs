@@ -197,6 +197,11 @@ impl ReadOnlyData {
         Ok(Superblock::newest(&self.store.disk, &self.seal)?.0.newest.is_some())
     }
 
+    /// Sets [`DataOptions::skips_refused`].
+    pub fn skip_refused(&mut self, skips: bool) {
+        self.options.skips_refused = skips;
+    }
+
     /// Opens the store read-only and returns it with its newest checkpoint.
     ///
     /// # Errors

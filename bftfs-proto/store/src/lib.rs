@@ -41,7 +41,7 @@ pub use blocks::map::Fatal;
 pub use blocks::passes::ScrubReport;
 pub use cold::objects::remember_settings;
 pub use cold::report::{ColdReport, UnknownReport};
-pub use error::DataError;
+pub use error::{DataError, is_rot};
 pub use format::{FIRST_FORMAT, FORMAT, Owner};
 pub use layout::superblock::LoadedCheckpoint;
 pub use options::{DataOptions, SyncPolicy};

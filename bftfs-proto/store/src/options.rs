@@ -40,6 +40,8 @@ pub struct DataOptions {
     pub scrub_bytes_per_second: u64,
     /// Opened read-only: damage is neither logged nor repaired.
     pub read_only: bool,
+    /// A read-only store takes the blocks of an object that the bucket refuses for lost.
+    pub skips_refused: bool,
     /// There are other replicas. A replica that lost its votes can then recover by listening to
     /// them; a single replica must not continue.
     pub others: bool,
@@ -67,6 +69,7 @@ impl DataOptions {
             cold: false,
             scrub_bytes_per_second: 16 << 20,
             read_only: false,
+            skips_refused: false,
             others: false,
         }
         .with_caches(256 << 20)

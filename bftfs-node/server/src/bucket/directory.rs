@@ -13,6 +13,7 @@ use std::ops::Range;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
+use bftfs_store::is_rot;
 use bytes::Bytes;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path as Key;
@@ -20,6 +21,7 @@ use object_store::prefix::PrefixStore;
 use object_store::{Error, ObjectStoreExt as _};
 use parking_lot::Mutex;
 
+use super::s3::causes;
 use super::{BucketError, NamePage};
 
 pub(super) struct Directory {
@@ -61,12 +63,12 @@ impl Directory {
         self.require(self.parent_of(name)).await?;
         match self.files.head(&key).await {
             Ok(file) if file.size < range.end => Err(BucketError::short()),
-            Ok(_) => self.files.get_range(&key, range).await.map_err(BucketError::unavailable),
+            Ok(_) => self.files.get_range(&key, range).await.map_err(|it| unread(&it)),
             Err(Error::NotFound { .. }) => {
                 self.require(self.parent_of(name)).await?;
                 Err(BucketError::absent())
             }
-            Err(error) => Err(BucketError::unavailable(error)),
+            Err(error) => Err(unread(&error)),
         }
     }
 
@@ -108,6 +110,16 @@ impl Directory {
             })
         });
         task.await.map_err(BucketError::unavailable)?.map_err(BucketError::Unavailable)
+    }
+}
+
+pub(super) fn unread(error: &Error) -> BucketError {
+    match causes(error).find_map(|cause| cause.downcast_ref::<io::Error>()) {
+        Some(cause) if is_rot(cause) => BucketError::Broken(error.to_string()),
+        Some(cause) if cause.kind() == ErrorKind::PermissionDenied => {
+            BucketError::Refused(error.to_string())
+        }
+        _ => BucketError::unavailable(error),
     }
 }
 

@@ -12,10 +12,11 @@ use anyhow::{Context as _, ensure};
 use http_body_util::BodyExt as _;
 use object_store::ClientOptions;
 use object_store::client::{
-    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse,
+    HttpResponseBody, HttpService,
 };
 use reqwest::header::RANGE;
-use reqwest::{Certificate, Method, redirect};
+use reqwest::{Certificate, Method, StatusCode, redirect};
 
 use super::settings::Server;
 
@@ -58,18 +59,42 @@ impl Http {
         let is_upload = request.method() == Method::PUT;
         let answer = HttpService::call(&self.client, request);
         let answer = if is_upload { answer.await } else { self.promptly(answer).await? };
-        let (head, mut body) = answer?.into_parts();
-        let asked = asked.filter(|_| head.status.is_success());
-        let mut bytes = Vec::with_capacity(asked.unwrap_or(0));
-        while let Some(frame) = self.promptly(body.frame()).await? {
-            let Ok(part) = frame?.into_data() else { continue };
-            if bytes.len() + part.len() > asked.unwrap_or(MESSAGE_BYTES_MAX) {
-                let why = format!("the answer ({}) is too long", head.status);
-                return Err(HttpError::new_boxed(HttpErrorKind::Decode, why.into()));
+        let (head, body) = answer?.into_parts();
+        // A refusal or an unsuitable head must not pass for a broken answer, whatever follows it.
+        let bytes = match asked {
+            _ if !head.status.is_success() => {
+                self.read_beyond(MESSAGE_BYTES_MAX, body).await.unwrap_or_default()
             }
-            bytes.extend_from_slice(&part);
-        }
+            Some(asked) if head.status == StatusCode::PARTIAL_CONTENT => {
+                self.read_beyond(asked, body).await?
+            }
+            Some(_) => Vec::new(),
+            None => {
+                let bytes = self.read_beyond(MESSAGE_BYTES_MAX, body).await?;
+                if bytes.len() > MESSAGE_BYTES_MAX {
+                    let why = format!("the answer ({}) is too long", head.status);
+                    return Err(HttpError::new_boxed(HttpErrorKind::Decode, why.into()));
+                }
+                bytes
+            }
+        };
         Ok(HttpResponse::from_parts(head, bytes.into()))
+    }
+
+    /// Reads a body, but at most one byte more than `most`.
+    async fn read_beyond(
+        &self,
+        most: usize,
+        mut body: HttpResponseBody,
+    ) -> Result<Vec<u8>, HttpError> {
+        let mut bytes = Vec::with_capacity(most);
+        while bytes.len() <= most
+            && let Some(frame) = self.promptly(body.frame()).await?
+        {
+            let Ok(part) = frame?.into_data() else { continue };
+            bytes.extend_from_slice(&part[..part.len().min(most + 1 - bytes.len())]);
+        }
+        Ok(bytes)
     }
 
     async fn promptly<T>(&self, step: impl Future<Output = T>) -> Result<T, HttpError> {

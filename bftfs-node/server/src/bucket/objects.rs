@@ -52,7 +52,12 @@ pub struct ObjectError {
 
 impl From<ObjectError> for BucketError {
     fn from(ObjectError { kind, why }: ObjectError) -> Self {
-        if kind == ObjectFailure::Lost { Self::Lost(why) } else { Self::Unavailable(why) }
+        match kind {
+            ObjectFailure::Lost => Self::Lost(why),
+            ObjectFailure::Busy => Self::Unavailable(why),
+            ObjectFailure::Broken => Self::Broken(why),
+            ObjectFailure::Refused => Self::Refused(why),
+        }
     }
 }
 

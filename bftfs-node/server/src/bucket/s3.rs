@@ -80,7 +80,7 @@ impl S3 {
 
     pub(super) async fn get(&self, name: &str, range: Range<u64>) -> Result<Bytes, ObjectError> {
         let options = GetOptions::new().with_range(Some(range.clone()));
-        let found = self.bucket.get_opts(&self.key(name), options).await?;
+        let found = self.bucket.get_opts(&self.key(name), options).await.map_err(fault_of_head)?;
         if found.meta.size < range.end {
             return Err(ObjectError {
                 kind: ObjectFailure::Lost,
@@ -150,7 +150,21 @@ fn kind_of(error: &object_store::Error) -> ObjectFailure {
     }
 }
 
-fn causes(error: &object_store::Error) -> impl Iterator<Item = &(dyn Error + 'static)> {
+/// The error of a read before its bytes. If the exchange has not failed, `object_store` has found
+/// fault with the status or a header of a success. Its types for that are private.
+fn fault_of_head(error: object_store::Error) -> ObjectError {
+    if causes(&error).any(|cause| cause.is::<RetryError>()) {
+        return error.into();
+    }
+    let why = format!(
+        "the server does not answer a request for a range as S3 does ({}): check `endpoint` and \
+         any proxy before it, or copy the objects to another server",
+        unavailable(&error)
+    );
+    ObjectError { kind: ObjectFailure::Refused, why }
+}
+
+pub(super) fn causes(error: &object_store::Error) -> impl Iterator<Item = &(dyn Error + 'static)> {
     successors(Some(error as &(dyn Error + 'static)), |&error| error.source())
 }
 
@@ -178,6 +192,7 @@ fn unavailable(error: &object_store::Error) -> BucketError {
     let advice = match status.as_u16() {
         _ if code == Some("RequestTimeTooSkewed") => ": check this machine's clock",
         _ if code == Some("InvalidObjectState") => ": keep the objects out of archive classes",
+        _ if code == Some("ExpiredToken") => ": the key was temporary, so use a permanent one",
         300..=399 => ": redirects are not followed, so check `endpoint` and `region`",
         400 => ": check `region` and this machine's clock, or try `checksum = false`",
         401 | 403 => ": check the keys, their permissions and the bucket's quota",

@@ -9,6 +9,7 @@ use std::path::Path;
 use rustls::pki_types::PrivateKeyDer;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 
+use super::BucketError::{Broken, Refused, Unavailable};
 use super::*;
 
 const SERVER: &str = "endpoint = 'http://127.0.0.1:1'\nbucket = 'cold'\n\
@@ -24,12 +25,18 @@ fn assert_refused(text: &str, reason: &str) {
     assert!(error.contains(reason) && !error.contains("4711"), "{error}");
 }
 
+type Kind = fn(String) -> BucketError;
+
+#[track_caller]
+fn assert_fails<T: fmt::Debug>(outcome: Result<T, BucketError>, kind: Kind, reason: &str) {
+    let error = outcome.unwrap_err();
+    let why = error.to_string();
+    assert!(why.contains(reason) && !why.contains("4711") && error == kind(why), "{error:?}");
+}
+
 #[track_caller]
 fn assert_unavailable<T: fmt::Debug>(outcome: Result<T, BucketError>, reason: &str) {
-    match outcome {
-        Err(BucketError::Unavailable(why)) if why.contains(reason) && !why.contains("4711") => {}
-        other => panic!("{other:?}"),
-    }
+    assert_fails(outcome, Unavailable, reason);
 }
 
 #[test]
@@ -156,17 +163,55 @@ const PARTIAL: &str = "206 Partial Content\r\ncontent-range: bytes 0-999/2000";
 
 #[test]
 fn other_answers_than_no_such_key_prove_no_loss() {
-    for (head, body, reason) in [
-        ("404 Not Found", "no route", "404"),
-        ("403 Forbidden", "<Code>AccessDenied</Code> Access4711", "AccessDenied"),
-        ("403 Forbidden", "<Code>RequestTimeTooSkewed</Code>", "clock"),
-        ("403 Forbidden", "<Code>InvalidObjectState</Code>", "archive"),
-        ("500 Error", "<Code>NoSuchKey</Code>", "500"),
-        ("307 Elsewhere\r\nlocation: /other", "", "redirects are not followed"),
-        (&*format!("{PARTIAL}\r\ncontent-length: 3").leak(), "abc", "expected 1000 bytes"),
+    for (head, body, kind, reason) in [
+        ("404 Not Found", "no route", Refused as Kind, "404"),
+        ("403 Forbidden", "<Code>AccessDenied</Code> Access4711", Refused, "AccessDenied"),
+        ("403 Forbidden", "<Code>RequestTimeTooSkewed</Code>", Refused, "clock"),
+        ("403 Forbidden", "<Code>InvalidObjectState</Code>", Refused, "archive"),
+        ("403 Forbidden\r\ncontent-length: 99", "<Code>Acc", Refused, "403"),
+        ("400 Bad Request", "<Code>ExpiredToken</Code>", Refused, "permanent"),
+        ("503 Busy", "<Code>SlowDown</Code>", Unavailable, "SlowDown"),
+        ("500 Error", "<Code>NoSuchKey</Code>", Broken, "500"),
+        ("307 Elsewhere\r\nlocation: /other", "", Refused, "redirects are not followed"),
+        (&*format!("{PARTIAL}\r\ncontent-length: 3").leak(), "abc", Broken, "expected 1000 bytes"),
+        (&*format!("{PARTIAL}\r\ncontent-length: 1000").leak(), "abc", Broken, "cannot read"),
     ] {
         let bucket = served(move |mut stream| write!(stream, "HTTP/1.1 {head}\r\n\r\n{body}"));
-        assert_unavailable(bucket.get("tag/1", 0..1000), reason);
+        assert_fails(bucket.get("tag/1", 0..1000), kind, reason);
+    }
+}
+
+#[test]
+fn a_server_that_does_not_answer_ranges_as_s3_does_is_unsuitable_and_has_no_damage() {
+    for (head, len) in [
+        ("200 OK\r\ncontent-range: bytes 0-999/2000", 1000),
+        ("200 OK", 1000),
+        ("200 OK", 2000),
+        ("206 Partial Content", 1000),
+        ("206 Partial Content\r\ncontent-range: bytes 0-999/*", 1000),
+        ("206 Partial Content\r\ncontent-range: bytes 1-1000/2000", 1000),
+        ("206 Partial Content\r\ncontent-range: bytes 0-499/2000", 500),
+        ("206 Partial Content\r\ncontent-range: bytes 0-1999/2000", 2000),
+    ] {
+        let answer = format!("HTTP/1.1 {head}\r\ncontent-length: {len}\r\n\r\n{}", "x".repeat(len));
+        let bucket = served(move |mut stream| stream.write_all(answer.as_bytes()));
+        assert_fails(bucket.get("tag/1", 0..1000), Refused, "another server");
+    }
+}
+
+#[test]
+fn only_an_error_of_the_disk_makes_a_file_in_a_directory_damaged() {
+    use nix::errno::Errno::{EACCES, EBADMSG, EIO, EMFILE, ESTALE};
+    for (errno, kind) in [
+        (EIO, Broken as Kind),
+        (EBADMSG, Broken),
+        (EACCES, Refused),
+        (EMFILE, Unavailable),
+        (ESTALE, Unavailable),
+    ] {
+        let error =
+            object_store::Error::Generic { store: "", source: io::Error::from(errno).into() };
+        assert_fails(Err::<(), _>(directory::unread(&error)), kind, "os error");
     }
 }
 
@@ -199,9 +244,12 @@ fn endless(head: &'static str, pause: Duration) -> Bucket {
 
 #[test]
 fn endless_and_trickling_answers_are_ended() {
-    for head in [PARTIAL, "200 OK", "403 Forbidden"] {
-        assert_unavailable(endless(head, Duration::ZERO).get("tag/1", 0..1000), "too long");
-    }
+    let get = |head| endless(head, Duration::ZERO).get("tag/1", 0..1000);
+    let long = format!("{PARTIAL}\r\ncontent-length: 9999999999").leak();
+    assert_fails(get(long), Broken, "expected 1000 bytes");
+    assert_fails(get("200 OK"), Refused, "as S3 does");
+    assert_fails(get("403 Forbidden"), Refused, "403");
+    assert_fails(endless("200 OK", Duration::ZERO).list_page("tag", None), Broken, "too long");
     let mut bucket = endless(PARTIAL, Duration::from_millis(100));
     bucket.timeout = Duration::from_millis(300);
     assert_unavailable(bucket.get("tag/1", 0..1000), "timed out");

@@ -75,6 +75,7 @@ pub(crate) struct Facts {
     /// What execution waits for.
     pub(crate) stall: Option<String>,
     pub(crate) damaged_blocks: usize,
+    pub(crate) refused_blocks: usize,
     pub(crate) cold_problem: Option<String>,
     pub(crate) certificate_days: Option<i64>,
     /// The largest part of the bytes, inodes or memory that is in use, in percent.
@@ -179,6 +180,13 @@ impl Facts {
                      names. If no replica has them, see docs/lost-files.md"
                 )
             }),
+            (self.refused_blocks > 0).then(|| {
+                format!(
+                    "the bucket refuses {} blocks, which may be intact: when it serves them, run \
+                     `bftfs-node scrub`",
+                    self.refused_blocks
+                )
+            }),
             self.cold_problem.as_ref().map(|why| format!("check the place of cold packs: {why}")),
             (used >= FULL_PERCENT).then(|| {
                 format!("{used} % of the capacity is used: see `bftfs-node admin capacity`")
@@ -246,6 +254,14 @@ mod tests {
         let seat = |id| Seat { trouble: troubles.get(id).cloned(), disk: DiskSpace::Enough };
         let heard = n - troubles.iter().filter(|trouble| **trouble == Trouble::Down).count();
         Facts { seats: (0..n).map(seat).collect(), heard, ..Facts::default() }
+    }
+
+    #[test]
+    fn refused_blocks_are_neither_called_damaged_nor_given_up() {
+        let Verdict { health, advice, .. } =
+            Facts { refused_blocks: 3, ..cluster(4, &[]) }.verdict();
+        assert!(health == Health::Warning && advice[0].contains("3 blocks, which may be intact"));
+        assert!(!advice.concat().contains("damaged") && !advice.concat().contains("lost"));
     }
 
     #[test]

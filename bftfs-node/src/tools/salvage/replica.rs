@@ -31,8 +31,9 @@ pub(crate) fn from_replica(
     data: &Path,
     wanted: Wanted<'_>,
     whole_journal: bool,
+    skips_refused: bool,
 ) -> anyhow::Result<ExitCode> {
-    let replica = Journaled::open(cluster, me, data)?;
+    let replica = Journaled::open(cluster, me, data, skips_refused)?;
     let reader = replica.store.reader();
     let remains = Remains::new(move |digest| match reader.get(digest) {
         Ok(found) => found.ok_or_else(|| Unread::Lost(format!("block {digest} is missing"))),

@@ -112,7 +112,7 @@ impl BucketCalls for SimBucket {
         self.fail_if(&[Outage::Down])?;
         let bytes = self.server().objects.get(name).cloned().ok_or_else(BucketError::absent)?;
         if self.server().unreadable.get(name).is_some_and(|at| range.contains(at)) {
-            return Err(BucketError::unavailable("500"));
+            return Err(BucketError::Broken("500".into()));
         }
         let [start, end] =
             [range.start, range.end].map(|at| usize::try_from(at).expect("it is small"));

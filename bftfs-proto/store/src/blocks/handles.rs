@@ -33,9 +33,11 @@ pub struct StoreContents {
     pub live_bytes: u64,
     /// Size of everything else.
     pub dead_bytes: u64,
-    /// Blocks that are known to be damaged or lost.
+    /// Blocks that are known to be damaged or lost, and those that the bucket refuses.
     pub damaged: usize,
-    /// Blocks that were repaired since the start.
+    /// The latter, which may be intact.
+    pub refused: usize,
+    /// Damaged blocks that were repaired since the start.
     pub repaired: u64,
     /// Bytes moved out of mostly dead packs since the start.
     pub moved_bytes: u64,
@@ -64,13 +66,14 @@ impl StoreBlocks {
         // Cold packs may be many, so they are summed once.
         let sizes = self.0.index().packs.bytes(Tier::Cold);
         let packs = self.0.index().packs.of(Tier::Cold).len();
+        let refusal = self.0.index().damaged.refusal();
         let cold = self.0.cold.as_ref().map(|cold| ColdReport {
             name: Some(cold.tag()),
             packs,
             bytes: sizes.0,
             waiting_bytes: self.0.waiting_bytes(),
             dead_bytes: cold.loose.kept_bytes(),
-            problem: cold.problem(),
+            problem: cold.problem().or(refusal),
             unknown: cold.unknown.lock().clone(),
         });
         let [local, of_cold] = [Tier::Local, Tier::Cold].map(|tier| self.0.passes(tier).report());
@@ -88,6 +91,7 @@ impl StoreBlocks {
             live_bytes,
             dead_bytes: bytes.saturating_sub(live_bytes),
             damaged: index.damaged.digests().len(),
+            refused: index.damaged.refused(),
             repaired: index.damaged.repaired(),
             moved_bytes: self.0.moved_bytes.load(Ordering::Relaxed),
         }

@@ -14,11 +14,15 @@ use crate::layout::pack::{self, BlockPlace};
 
 /// The blocks of a pack. Waits for the bucket only if the list of a cold one is damaged.
 pub(crate) fn list(map: &BlockMap, id: u32, pack: &Pack) -> io::Result<Vec<BlockPlace>> {
+    list_with(map, id, pack, true)
+}
+
+fn list_with(map: &BlockMap, id: u32, pack: &Pack, may_omit: bool) -> io::Result<Vec<BlockPlace>> {
     let (len, mends) = (pack.sizes.len, !map.options.read_only);
     let mut blocks = match &pack.home {
         PackHome::Local(file) => pack::blocks(&map.disk, file, id, len, &map.seal).0.blocks,
         &PackHome::Cold(name) => {
-            map.cold().read_list(name).or_else(|_| map.cold().scan(name, mends))?
+            map.cold().read_list(name).or_else(|_| map.cold().scan(name, mends, may_omit))?
         }
     };
     blocks.retain(|block| block.at + u64::from(block.len) <= len - pack.sizes.missing);
@@ -27,8 +31,10 @@ pub(crate) fn list(map: &BlockMap, id: u32, pack: &Pack) -> io::Result<Vec<Block
 
 /// Like [`list`], before the prober runs. While the bucket answers, it repeats a read until the
 /// object is found bad (C5), which would otherwise end every start.
+///
+/// A refused object does end it. The index would not know its blocks, and so it would be deleted.
 pub(super) fn list_at_start(map: &BlockMap, id: u32, pack: &Pack) -> io::Result<Vec<BlockPlace>> {
-    let read = || list(map, id, pack);
+    let read = || list_with(map, id, pack, map.options.skips_refused);
     // Each read of a tool is patient by itself.
     let repeats = map.options.others && !map.options.read_only;
     let Some(cold) = map.cold.as_ref().filter(|_| repeats) else { return read() };
@@ -86,7 +92,8 @@ impl PackReader {
             .take_if(|(of, got)| *of != key || matches!(got, Err(BucketError::Unavailable(_))));
         let (_, window) =
             self.window.get_or_insert_with(|| (key, map.cold().get(name, key.range())));
-        if matches!(window, Err(BucketError::Lost(_))) && self.window_bytes > WINDOW {
+        let is_bad = matches!(window, Err(BucketError::Lost(_) | BucketError::Refused(_)));
+        if is_bad && self.window_bytes > WINDOW {
             // Only a part of it may be lost.
             (self.window, self.window_bytes) = (None, WINDOW);
             return self.read(map, block);

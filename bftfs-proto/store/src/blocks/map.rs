@@ -14,6 +14,7 @@ use tokio::sync::mpsc::UnboundedSender;
 use tracing::warn;
 
 use super::passes::Passes;
+use crate::bucket::is_refused;
 use crate::cold::objects::ColdStore;
 use crate::cold::reads::IfCold;
 use crate::disk::{Disk, Seal};
@@ -243,7 +244,7 @@ impl BlockMap {
                     if !self.index().is_needed(digest, &entry) {
                         return Ok(None);
                     }
-                    self.mark_damaged(*digest, &error.to_string());
+                    self.mark_unread(*digest, &error);
                     return Err(error);
                 }
                 read => return read.map(Some),
@@ -253,8 +254,17 @@ impl BlockMap {
 
     /// Requests the repair of a damaged block, unless that has already been done.
     pub(crate) fn mark_damaged(&self, digest: Digest, what: &str) {
+        self.mark(digest, what, false);
+    }
+
+    /// The same for a block whose read has failed, which may be a refusal.
+    pub(crate) fn mark_unread(&self, digest: Digest, error: &io::Error) {
+        self.mark(digest, &error.to_string(), is_refused(error));
+    }
+
+    fn mark(&self, digest: Digest, what: &str, is_refused: bool) {
         let damaged = &mut self.index().damaged;
-        if damaged.insert(digest) && !self.options.read_only {
+        if damaged.insert(digest, is_refused.then_some(what)) && !self.options.read_only {
             if damaged.digests().len() <= LOGGED_MAX {
                 let cure =
                     self.options.others.then_some("; it will be fetched from another replica");

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+use crate::cold::failures::Verdict;
 use crate::runtime::Alarm;
 
 /// Progress of scrubbing.
@@ -24,6 +25,9 @@ pub struct ScrubReport {
     pub requested: u64,
     /// The number of the last requested pass that is complete.
     pub finished: u64,
+    /// Those of `damaged` that may be intact: the bucket has refused them.
+    #[serde(default)]
+    pub refused: u64,
 }
 
 impl ScrubReport {
@@ -34,6 +38,7 @@ impl ScrubReport {
             done_bytes: self.done_bytes + cold.done_bytes,
             total_bytes: self.total_bytes + cold.total_bytes,
             damaged: self.damaged + cold.damaged,
+            refused: cold.refused,
             finished: self.finished.min(cold.finished),
             ..self
         }
@@ -59,13 +64,15 @@ impl Passes {
 
     pub(crate) fn begin(&self, total_bytes: u64) {
         let report = &mut *self.report.lock();
-        *report = ScrubReport { running: true, done_bytes: 0, total_bytes, damaged: 0, ..*report };
+        *report = ScrubReport { running: true, done_bytes: 0, total_bytes, ..*report };
+        (report.damaged, report.refused) = (0, 0);
     }
 
-    pub(crate) fn count(&self, bytes: u64, is_damaged: bool) {
+    pub(crate) fn count(&self, bytes: u64, verdict: Option<Verdict>) {
         let report = &mut *self.report.lock();
         report.done_bytes += bytes;
-        report.damaged += u64::from(is_damaged);
+        report.damaged += u64::from(verdict.is_some());
+        report.refused += u64::from(verdict == Some(Verdict::Refused));
     }
 
     pub(crate) fn finish(&self, request: u64) {

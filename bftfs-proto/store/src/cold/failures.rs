@@ -2,13 +2,15 @@
 //!
 //! Servers report rot as they report an outage: with a status of 500, or an answer that breaks off.
 //! So a read that has failed is repeated in rounds. Its object is *bad* if it fails in many rounds
-//! in a row, while the bucket answers another request in each.
+//! in a row, while the bucket answers another request in each. It is *damaged* only if those
+//! failures were all of these two kinds. Otherwise it is *refused*, and may be intact.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bftfs_proto::types::Mono;
 
+use crate::bucket::BucketError;
 use crate::layout::object::ObjectName;
 use crate::options::DataOptions;
 use crate::runtime::SECOND;
@@ -20,42 +22,61 @@ const ROUNDS: u32 = 8;
 /// Maximum number of reads that are repeated. Others are noted when they fail again.
 const READS_MAX: usize = 16;
 
+/// Why an object is bad.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    Damaged,
+    Refused,
+}
+
 #[derive(Debug)]
 struct FailedRead {
     range: Range<u64>,
-    why: String,
+    last: BucketError,
     rounds: u32,
+    /// How many of the last answers in a row were broken.
+    broken: u32,
+}
+
+impl FailedRead {
+    fn verdict(&self) -> Verdict {
+        if self.broken >= ROUNDS { Verdict::Damaged } else { Verdict::Refused }
+    }
 }
 
 #[derive(Debug, Default)]
 pub(super) struct FailedReads {
     reads: BTreeMap<ObjectName, FailedRead>,
-    bad: BTreeSet<ObjectName>,
+    bad: BTreeMap<ObjectName, Verdict>,
     /// A single replica finds no object bad. It has nobody to fetch from, and a call that failed
     /// for an outage would succeed when its batch is replayed.
     is_alone: bool,
+    /// A tool takes a firm refusal at its word. It may meet thousands, one after the other.
+    is_of_tool: bool,
     next_round: Mono,
 }
 
 impl FailedReads {
     pub(super) fn new(options: &DataOptions) -> Self {
-        Self { is_alone: !options.others && !options.read_only, ..Self::default() }
+        let is_of_tool = options.read_only;
+        Self { is_alone: !options.others && !is_of_tool, is_of_tool, ..Self::default() }
     }
 
     pub(super) fn problem(&self) -> Option<String> {
-        self.reads.values().next().map(|read| read.why.clone())
+        self.reads.values().next().map(|read| read.last.to_string())
     }
 
-    pub(super) fn bad(&self) -> &BTreeSet<ObjectName> {
+    pub(super) fn bad(&self) -> &BTreeMap<ObjectName, Verdict> {
         &self.bad
     }
 
-    /// Whether the object of this pack would be bad, if the replica were not alone.
-    pub(super) fn keeps_failing(&self, id: u32) -> bool {
-        self.reads.iter().any(|(name, read)| name.id == id && read.rounds >= ROUNDS)
+    /// Why the object of this pack would be bad, if the replica were not alone.
+    pub(super) fn keeps_failing(&self, id: u32) -> Option<Verdict> {
+        let found = self.reads.iter().find(|(name, read)| name.id == id && read.rounds >= ROUNDS);
+        found.map(|(_, read)| read.verdict())
     }
 
-    pub(super) fn note_failure(&mut self, name: ObjectName, range: Range<u64>, why: String) {
+    pub(super) fn note_failure(&mut self, name: ObjectName, range: Range<u64>, last: BucketError) {
         if self.reads.len() == READS_MAX && !self.reads.contains_key(&name) {
             // Those of a single replica would stay for ever.
             let judged = self.reads.iter().filter(|(_, read)| read.rounds >= ROUNDS);
@@ -63,8 +84,12 @@ impl FailedReads {
                 self.reads.remove(&oldest);
             }
         }
-        if self.reads.len() < READS_MAX {
-            self.reads.entry(name).or_insert(FailedRead { range, why, rounds: 0 });
+        let is_broken = matches!(last, BucketError::Broken(_));
+        if let Some(read) = self.reads.get_mut(&name) {
+            read.broken = if is_broken { read.broken.saturating_add(1) } else { 0 };
+            read.last = last;
+        } else if self.reads.len() < READS_MAX {
+            self.reads.insert(name, FailedRead { range, last, rounds: 0, broken: 0 });
         }
     }
 
@@ -89,10 +114,11 @@ impl FailedReads {
     pub(super) fn blame_object(&mut self, name: ObjectName) -> bool {
         let Some(read) = self.reads.get_mut(&name) else { return false };
         read.rounds += 1;
-        let is_bad = read.rounds >= ROUNDS && !self.is_alone;
+        let is_firm = self.is_of_tool && matches!(read.last, BucketError::Refused(_));
+        let is_bad = is_firm || read.rounds >= ROUNDS && !self.is_alone;
         if is_bad {
+            self.bad.insert(name, read.verdict());
             self.reads.remove(&name);
-            self.bad.insert(name);
         }
         is_bad
     }

@@ -69,10 +69,10 @@ impl BucketHealth {
         let result = call();
         self.calls.lock().deadlines.retain(|other| *other != deadline);
         let problem = match &result {
-            Err(error @ BucketError::Unavailable(_)) => Some(error.to_string()),
             Ok(_) | Err(BucketError::Lost(_)) => {
                 (deadline < self.runtime.now().mono).then(|| SLOW.into())
             }
+            Err(error) => Some(error.to_string()),
         };
         self.set(kind, problem);
         result

@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use tracing::{info, warn};
 
 use super::backoff::Backoff;
-use super::failures::FailedReads;
+use super::failures::{FailedReads, Verdict};
 use super::health::{BucketCall, BucketHealth};
 use super::loose::LooseObjects;
 use super::reads::{ColdReads, IfCold, Located, READER, WindowKey};
@@ -35,6 +35,9 @@ use crate::site::Site;
 const SETTINGS: &str = "settings";
 /// For how long a tool or a backup repeats a read. A backup waits twice as long for its replica.
 const PATIENCE_NANOS: u64 = 300 * SECOND;
+/// What a tool adds to a refusal.
+const REFUSED: &str = "The object may be intact: try again when the bucket serves it. Only `lost` \
+                       and `export --salvage` can do without it, with --skip-refused";
 
 /// Tells a store that is not open where the settings of its bucket are.
 pub fn remember_settings(store: &Disk, settings: &Path) -> io::Result<()> {
@@ -89,6 +92,8 @@ pub(crate) struct ColdStore {
     runtime: Arc<dyn Runtime>,
     /// No replica runs that could do without a block for now.
     is_of_tool: bool,
+    /// The refused objects that this tool has done without, if it may.
+    skipped: Option<Mutex<BTreeSet<ObjectName>>>,
     seal: Seal,
     lists: Disk,
     pub(crate) reads: ColdReads,
@@ -128,6 +133,7 @@ impl ColdStore {
             bucket,
             runtime: store.runtime.clone(),
             is_of_tool: options.read_only,
+            skipped: options.skips_refused.then(Mutex::default),
             seal,
             lists: store.disk.sub(DIRECTORY),
             reads: ColdReads::new(options.cache_bytes / 2),
@@ -255,9 +261,19 @@ impl ColdStore {
         deleted.map_err(|why| io::Error::new(UNAVAILABLE, why))
     }
 
+    /// No error is [`BucketError::Broken`], and only that of a bad object is a refusal.
     pub(crate) fn get(&self, name: ObjectName, range: Range<u64>) -> Result<Bytes, BucketError> {
         let may_pass = |error: &_| self.is_of_tool && matches!(error, BucketError::Unavailable(_));
-        self.patiently(|| self.get_once(name, range.clone()), may_pass)
+        let got = self.patiently(|| self.get_once(name, range.clone()), may_pass);
+        if let (Err(BucketError::Refused(why)), true) = (&got, self.is_of_tool) {
+            let Some(skipped) = &self.skipped else {
+                return Err(BucketError::Unavailable(format!("{why}. {REFUSED}")));
+            };
+            if skipped.lock().insert(name) {
+                warn!("an object that may be intact is skipped: {why}");
+            }
+        }
+        got
     }
 
     /// Repeats a read of a long job, with pauses, while it fails in a way that `may_pass`.
@@ -279,39 +295,42 @@ impl ColdStore {
         }
     }
 
-    /// What a bad object does not give while the bucket answers is lost (C5).
+    /// What a bad object does not give while the bucket answers is lost or refused (C5).
     fn get_once(&self, name: ObjectName, range: Range<u64>) -> Result<Bytes, BucketError> {
-        let is_bad = self.failures.lock().bad().contains(&name);
+        let verdict = self.failures.lock().bad().get(&name).copied();
+        // The outer error may be the bucket's, and the inner one is the object's.
         let get = || match self.bucket.objects.get(&self.key(name), range.clone()) {
-            Err(BucketError::Unavailable(why)) if is_bad && self.answers() => {
-                Err(BucketError::Lost(why))
+            got @ (Ok(_) | Err(BucketError::Lost(_))) => Ok(got),
+            Err(error) if verdict.is_none() || !self.answers() => Err(error),
+            Err(BucketError::Broken(why)) if verdict == Some(Verdict::Damaged) => {
+                Ok(Err(BucketError::Lost(why)))
             }
-            got => got,
+            Err(error) => Ok(Err(BucketError::Refused(error.to_string()))),
         };
         let got = self.health.watch(BucketCall::Get, range.end - range.start, get);
         self.with_failures(|failures| match &got {
-            Err(BucketError::Unavailable(why)) => failures.note_failure(name, range, why.clone()),
-            Ok(_) | Err(BucketError::Lost(_)) => failures.note_answer(name, &range),
+            Ok(_) => failures.note_answer(name, &range),
+            Err(error) => failures.note_failure(name, range, error.clone()),
         });
-        got
+        got.map_err(BucketError::unavailable)?
     }
 
     /// Asks for a name that no object has, so that no damage can affect the answer.
     pub(crate) fn answers(&self) -> bool {
         let get = || self.bucket.objects.get(&self.key(ObjectName::default()), 0..1);
-        !matches!(self.health.watch(BucketCall::Get, 0, get), Err(BucketError::Unavailable(_)))
+        matches!(self.health.watch(BucketCall::Get, 0, get), Ok(_) | Err(BucketError::Lost(_)))
     }
 
     /// Repeats the reads that have failed, if a round is due.
     pub(crate) fn reread(&self, now: Mono) {
         for (name, range) in self.with_failures(|failures| failures.begin_round(now)) {
-            let is_damaged = match self.get_once(name, range) {
+            let is_bad = match self.get_once(name, range) {
                 Ok(_) => false,
-                Err(BucketError::Lost(_)) => true,
+                Err(BucketError::Lost(_) | BucketError::Refused(_)) => true,
                 Err(_) if self.answers() => self.with_failures(|it| it.blame_object(name)),
                 Err(_) => return self.with_failures(FailedReads::blame_bucket),
             };
-            if is_damaged {
+            if is_bad {
                 self.suspect(name.id);
             }
         }
@@ -319,11 +338,11 @@ impl ColdStore {
 
     /// The packs whose objects keep failing.
     pub(crate) fn bad_packs(&self) -> BTreeSet<u32> {
-        self.failures.lock().bad().iter().map(|name| name.id).collect()
+        self.failures.lock().bad().keys().map(|name| name.id).collect()
     }
 
     /// The same for a single replica, whose reads go on waiting for such a pack.
-    pub(crate) fn keeps_failing(&self, id: u32) -> bool {
+    pub(crate) fn keeps_failing(&self, id: u32) -> Option<Verdict> {
         self.failures.lock().keeps_failing(id)
     }
 
@@ -376,13 +395,20 @@ impl ColdStore {
         pack::read_list(&self.lists, &name.file(LISTED), name.len, &self.seal)
     }
 
-    /// Finds the blocks of an object whose list is damaged, and `mends` that.
-    pub(crate) fn scan(&self, name: ObjectName, mends: bool) -> io::Result<Vec<BlockPlace>> {
+    /// Finds the blocks of an object whose list is damaged, and `mends` that. Those that the bucket
+    /// refuses are left out only if the caller `may_omit` them.
+    pub(crate) fn scan(
+        &self,
+        name: ObjectName,
+        mends: bool,
+        may_omit: bool,
+    ) -> io::Result<Vec<BlockPlace>> {
         let mut blocks = Vec::new();
         let len = u32::try_from(PIECE_BYTES).expect("blocks are small");
         for range in name.long_windows() {
             let window = match self.get(name, range.clone()) {
                 Err(BucketError::Lost(_)) => continue,
+                Err(BucketError::Refused(_)) if may_omit => continue,
                 window => window.map_err(|error| to_io(&error))?,
             };
             for (stored, at) in window.as_chunks::<STRIDE>().0.iter().zip(range.step_by(STRIDE)) {

@@ -11,6 +11,9 @@ pub(crate) const REMEMBERED_MAX: usize = if cfg!(test) { 256 } else { 1 << 14 };
 #[derive(Debug, Default)]
 pub(crate) struct DamagedBlocks {
     digests: BTreeSet<Digest>,
+    /// Those that may be intact, in objects that the bucket refuses, and its last such answer.
+    refused: BTreeSet<Digest>,
+    refusal: String,
     /// The damaged blocks that were found to be needed since the counts last changed.
     reviewed: BTreeSet<Digest>,
     /// Those whose repair was requested again, and those for which that was in vain too.
@@ -50,8 +53,17 @@ impl DamagedBlocks {
         self.repaired
     }
 
+    pub(crate) fn refused(&self) -> usize {
+        self.refused.len()
+    }
+
+    /// Why the refused blocks cannot be read, if there are any.
+    pub(crate) fn refusal(&self) -> Option<String> {
+        (!self.refused.is_empty()).then(|| self.refusal.clone())
+    }
+
     /// Returns whether the repair of the block must be requested.
-    pub(crate) fn insert(&mut self, digest: Digest) -> bool {
+    pub(crate) fn insert(&mut self, digest: Digest, refusal: Option<&str>) -> bool {
         let has_room = self.has_room();
         // A reader must see its own block as damaged.
         if self.is_full()
@@ -61,10 +73,20 @@ impl DamagedBlocks {
             self.remove(&other);
             self.has_overflowed = true;
         }
+        match refusal {
+            // Damage that is known stays so.
+            Some(why) if !self.contains(&digest) => {
+                self.refused.insert(digest);
+                why.clone_into(&mut self.refusal);
+            }
+            Some(_) => {}
+            None => drop(self.refused.remove(&digest)),
+        }
         self.digests.insert(digest) && has_room
     }
 
     fn remove(&mut self, digest: &Digest) -> bool {
+        self.refused.remove(digest);
         self.repeated.remove(digest);
         self.unanswered.remove(digest);
         self.digests.remove(digest)
@@ -78,7 +100,8 @@ impl DamagedBlocks {
 
     /// The block has an intact copy.
     pub(crate) fn mend(&mut self, digest: &Digest) {
-        self.repaired += u64::from(self.remove(digest));
+        let was_refused = self.refused.contains(digest);
+        self.repaired += u64::from(self.remove(digest) && !was_refused);
     }
 
     pub(crate) fn block_pack(&mut self, id: u32, digest: Digest) {

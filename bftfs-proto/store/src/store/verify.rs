@@ -13,7 +13,7 @@ use crate::blocks::listing::{self, PackReader};
 use crate::bucket::is_unavailable;
 use crate::device::DirectoryLock;
 use crate::disk::Seal;
-use crate::error::DataError;
+use crate::error::{DataError, is_rot};
 use crate::index::packs::{Pack, PackHome, Tier};
 use crate::layout::object::{DIRECTORY, LISTED};
 use crate::layout::pack;
@@ -87,7 +87,7 @@ fn find_damages(
     let (dir, mut damages) = (site.disk.dir(), Vec::new());
     for slot in SLOTS {
         if let Err(error) = Superblock::read(&site.disk, slot, &seal) {
-            let what = format!("{}; the other superblock is used", reason(&error));
+            let what = format!("{}; the other superblock is used", reason(error)?);
             damages.push(Damage::new(&dir.join(slot), None, what, NOTHING));
         }
     }
@@ -114,11 +114,14 @@ fn find_damages(
     Ok(damages)
 }
 
-/// The reason alone, without the advice for starting a replica.
-fn reason(error: &DataError) -> String {
+/// The reason of damage, without the advice for starting a replica. Other errors are returned.
+fn reason(error: DataError) -> Result<String, DataError> {
     match error {
-        DataError::Damaged { reason, .. } => reason.clone(),
-        other => other.to_string(),
+        DataError::Damaged { reason, .. } => Ok(reason),
+        DataError::Io { ref source, .. } if error.is_loss() || is_rot(source) => {
+            Ok(error.to_string())
+        }
+        other => Err(other),
     }
 }
 
@@ -167,7 +170,8 @@ fn check_blocks(
             PackHome::Local(file) => file.path().to_owned(),
             PackHome::Cold(name) => {
                 let list = shared.disk.sub(DIRECTORY).path(&name.file(LISTED));
-                if shared.cold().read_list(*name).is_err() {
+                if let Err(error) = shared.cold().read_list(*name) {
+                    reason(error).map_err(io::Error::other)?;
                     let what = "the list of a cold pack is damaged".to_owned();
                     damages.push(Damage::new(&list, None, what, SCRUB));
                 }

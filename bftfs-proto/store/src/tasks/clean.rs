@@ -119,7 +119,7 @@ fn empty(
                 shared.moved_bytes.fetch_add(pack::size(block.len), Ordering::Relaxed);
             }
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-                shared.mark_damaged(block.digest, &error.to_string());
+                shared.mark_unread(block.digest, &error);
                 damaged = Some(block.digest);
             }
             Err(error) => return Err(error),

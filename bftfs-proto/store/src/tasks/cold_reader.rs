@@ -40,7 +40,7 @@ impl ColdReader {
                 && !is_unavailable(error)
                 && map.entry_at(key.name.id, &block)?.is_some()
             {
-                map.mark_damaged(block.digest, &error.to_string());
+                map.mark_unread(block.digest, error);
             }
             ended.push((block.digest, read.ok()));
         }

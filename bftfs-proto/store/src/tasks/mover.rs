@@ -132,8 +132,11 @@ impl Mover {
             match cold.get(name, range.clone()) {
                 Ok(bytes) if bytes == read_local(&file, &range)? => {}
                 Err(error @ BucketError::Unavailable(_)) => return Err(to_io(&error)),
-                Ok(_) | Err(BucketError::Lost(_)) => {
-                    let problem = format!("{} is not what was written", cold.describe(name));
+                other => {
+                    let problem = match other {
+                        Err(BucketError::Refused(why)) => why,
+                        _ => format!("{} is not what was written", cold.describe(name)),
+                    };
                     cold.set_problem(BucketCall::Compare, Some(problem));
                     self.uploaded.remove(&name.id);
                     self.distrusts_until = now.after(DISTRUST_NANOS);

@@ -84,7 +84,7 @@ fn check_pack(shared: &Shared, id: u32) -> io::Result<bool> {
         match reader.read(shared, &block) {
             Err(error) if is_unavailable(&error) => return Err(error),
             Err(error) if shared.is_in_use(id, &block)? => {
-                shared.mark_damaged(block.digest, &error.to_string());
+                shared.mark_unread(block.digest, &error);
             }
             Ok(_) | Err(_) => {}
         }

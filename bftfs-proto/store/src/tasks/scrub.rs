@@ -14,8 +14,9 @@ use tracing::warn;
 use super::audit::Audit;
 use crate::blocks::append::Shared;
 use crate::blocks::listing::{self, PackReader};
-use crate::bucket::is_unavailable;
+use crate::bucket::{is_refused, is_unavailable};
 use crate::cold::backoff::Backoff;
+use crate::cold::failures::Verdict;
 use crate::index::packs::{PackHome, Tier};
 use crate::layout::bookmark::{Bookmark, NAMES};
 use crate::layout::object::LONG_WINDOW;
@@ -202,19 +203,19 @@ impl Pass {
         let (passes, fails) =
             (shared.passes(self.tier), |id: &u32| shared.cold().keeps_failing(*id));
         match &mut self.phase {
-            Phase::Blocks(id, _, blocks) if fails(id) => {
+            Phase::Blocks(id, _, blocks) if let verdict @ Some(_) = fails(id) => {
                 let window = blocks[0].at / LONG_WINDOW;
                 let unread = blocks.iter().take_while(|it| it.at / LONG_WINDOW == window).count();
                 for block in blocks.drain(..unread) {
                     if shared.is_in_use(*id, &block)? {
-                        passes.count(pack::size(block.len), true);
+                        passes.count(pack::size(block.len), verdict);
                     }
                 }
             }
             // Its list is damaged too.
-            Phase::NextPack if self.packs.front().is_some_and(fails) => {
+            Phase::NextPack if let verdict @ Some(_) = self.packs.front().and_then(fails) => {
                 self.packs.pop_front();
-                passes.count(0, true);
+                passes.count(0, verdict);
             }
             _ => return Ok(false),
         }
@@ -230,7 +231,8 @@ impl Pass {
         match &mut self.phase {
             Phase::FindLost(entries) => match entries.next().transpose()? {
                 Some((digest, entry)) if shared.index().is_lost(&entry) => {
-                    passes.count(0, shared.read(&digest).is_err_and(|it| !is_unavailable(&it)));
+                    let is_lost = shared.read(&digest).is_err_and(|it| !is_unavailable(&it));
+                    passes.count(0, is_lost.then_some(Verdict::Damaged));
                 }
                 Some(_) => {}
                 None => self.phase = Phase::NextPack,
@@ -256,7 +258,8 @@ impl Pass {
             },
             Phase::Audit(audit) => {
                 let read = audit.advance()?;
-                passes.count(0, read.is_none() && audit.conclude(shared));
+                let is_wrong = read.is_none() && audit.conclude(shared);
+                passes.count(0, is_wrong.then_some(Verdict::Damaged));
                 return Ok(read);
             }
         }
@@ -278,14 +281,16 @@ fn open_pack(shared: &Shared, tier: Tier, id: u32) -> io::Result<Phase> {
     Ok(Phase::Blocks(id, PackReader::new(&pack), shared.with_unlisted(id, &pack, blocks)?.into()))
 }
 
-/// Returns whether a block or its header is damaged, and has it repaired then.
+/// Returns what is wrong with a block or its header, and has it repaired then.
 fn check_block(
     shared: &Shared,
     id: u32,
     reader: &mut PackReader,
     block: &BlockPlace,
-) -> io::Result<bool> {
+) -> io::Result<Option<Verdict>> {
     let read = reader.read(shared, block);
+    let verdict =
+        if read.as_ref().is_err_and(is_refused) { Verdict::Refused } else { Verdict::Damaged };
     let is_intact = read.is_ok() && reader.has_header(block);
     let is_damaged = !is_intact && shared.is_in_use(id, block)?;
     match read {
@@ -296,8 +301,8 @@ fn check_block(
             shared.queued.ring();
         }
         Ok(_) => shared.index().damaged.mend(&block.digest),
-        Err(error) if is_damaged => shared.mark_damaged(block.digest, &error.to_string()),
+        Err(error) if is_damaged => shared.mark_unread(block.digest, &error),
         Err(_) => {}
     }
-    Ok(is_damaged)
+    Ok(is_damaged.then_some(verdict))
 }

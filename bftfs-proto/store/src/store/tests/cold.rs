@@ -3,6 +3,7 @@
 
 mod losses;
 mod patience;
+mod refusals;
 mod tidiness;
 
 use std::collections::HashSet;
@@ -38,6 +39,10 @@ enum Mood {
     Small(usize),
     /// Reads of this byte fail in each of the first so many packs, as in an outage.
     Rotten(u64, u32),
+    /// All reads of the first so many packs are refused for good.
+    Refusing(u32),
+    /// The same, with the answer of a server that is busy.
+    Throttling(u32),
     /// Calls that move blocks do not return.
     Hanging,
     /// One has begun.
@@ -123,11 +128,14 @@ impl BucketCalls for Folder {
         let file = self.disk.open(&self.enter(name, len)?);
         let read = file.and_then(|file| file.read_vec(len.try_into().unwrap(), range.start));
         let mut bytes = read.map_err(|error| BucketError::Lost(error.to_string()))?;
-        if let Mood::Rotten(at, packs) = *self.mood.lock()
-            && range.contains(&at)
-            && name[33..43].parse::<u32>().unwrap() <= packs
-        {
-            return Err(BucketError::unavailable("500"));
+        let id: u32 = name[33..43].parse().unwrap();
+        match *self.mood.lock() {
+            Mood::Rotten(at, packs) if range.contains(&at) && id <= packs => {
+                return Err(BucketError::Broken("500".into()));
+            }
+            Mood::Refusing(packs) if id <= packs => return Err(BucketError::Refused("403".into())),
+            Mood::Throttling(packs) if id <= packs => return Err(BucketError::unavailable("503")),
+            _ => {}
         }
         if self.is(Mood::Lying) {
             bytes.fill(0xee);

@@ -7,7 +7,7 @@ use crate::tasks::scrub::Scrubber;
 
 impl ColdRig {
     /// One of several replicas, with two packs of three windows.
-    fn with_long_packs(dir: &Path) -> (Self, World) {
+    pub(super) fn with_long_packs(dir: &Path) -> (Self, World) {
         let options = DataOptions { pack_bytes: 3 * WINDOW, cold: true, others: true, ..options() };
         let (mut rig, mut world) =
             (Self::open_with(dir, "store", options, Duration::ZERO), World::new());
@@ -15,17 +15,17 @@ impl ColdRig {
         (rig, world)
     }
 
-    fn pack_of(&self, n: u8) -> u32 {
+    pub(super) fn pack_of(&self, n: u8) -> u32 {
         self.store.shared.entry(&block(n).digest).unwrap().pack
     }
 
-    fn round(&mut self) -> ColdReport {
+    pub(super) fn round(&mut self) -> ColdReport {
         self.wait();
         self.work();
         self.store.cold_report()
     }
 
-    fn repair(&self) {
+    pub(super) fn repair(&self) {
         let is_damaged = |it: &Block| self.store.shared.index().damaged.contains(&it.digest);
         (0..193).map(block).filter(is_damaged).for_each(|it| self.store.blocks().keep_fetched(&it));
         self.store.shared.appender().write_queued(usize::MAX).unwrap();
@@ -62,6 +62,7 @@ fn c5_a_scrub_passes_an_object_that_keeps_failing_and_it_is_replaced() {
     }
     let scrub = shared.passes(Tier::Cold).report();
     assert_eq!((scrub.finished, scrub.damaged, rig.store.contents().damaged), (1, 32, 32));
+    assert_eq!((scrub.refused, rig.store.contents().refused), (0, 0));
     assert_ne!(rig.pack_of(0), bad, "the intact blocks have left");
     rig.repair();
     assert_eq!((rig.settle().problem, rig.store.contents().damaged), (None, 0));
@@ -139,6 +140,7 @@ fn c5_the_scrub_of_a_single_replica_passes_objects_for_which_reads_wait() {
     }
     let scrub = shared.passes(Tier::Cold).report();
     assert_eq!((scrub.finished, scrub.damaged, rig.store.contents().damaged), (1, 60, 0));
+    assert_eq!(scrub.refused, 0);
     assert!(is_unavailable(&rig.store.get(&block(0).digest).unwrap_err()));
     rig.bucket.set(Mood::Well);
     rig.check(&world);

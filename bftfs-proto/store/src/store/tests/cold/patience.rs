@@ -8,7 +8,7 @@ use crate::runtime::{Alarm, BackgroundTask, Runtime, Worker};
 
 /// Real threads, with a clock that only sleeping advances.
 #[derive(Debug)]
-struct Sleepless(Arc<dyn Runtime>, AtomicU64);
+pub(super) struct Sleepless(pub(super) Arc<dyn Runtime>, pub(super) AtomicU64);
 
 impl Runtime for Sleepless {
     fn now(&self) -> Now {
