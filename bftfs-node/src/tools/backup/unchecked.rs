@@ -4,12 +4,9 @@ use std::error::Error;
 use std::io::{self, ErrorKind};
 
 use bftfs_node_server::certified::Unproven;
-use rustix::io::Errno;
+use bftfs_store::is_rot;
 
 use crate::tools::scratch::ScratchError;
-
-/// What a disk or a file system answers for bytes that it has lost.
-const DAMAGE: [Errno; 4] = [Errno::IO, Errno::BADMSG, Errno::UCLEAN, Errno::NODATA];
 
 /// Why something that may be intact cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -28,8 +25,7 @@ pub(super) fn is_unchecked(why: &anyhow::Error) -> bool {
 
 /// A file that was listed and is not found may be on a disk that was unmounted.
 pub(super) fn is_refusal(why: &io::Error) -> bool {
-    Errno::from_io_error(why)
-        .map_or_else(|| why.kind() == ErrorKind::PermissionDenied, |errno| !DAMAGE.contains(&errno))
+    why.kind() == ErrorKind::PermissionDenied || why.raw_os_error().is_some() && !is_rot(why)
 }
 
 /// Tries each copy of something until one works. The error is damage only if all are damaged.
