@@ -25,3 +25,11 @@ pub(crate) fn progress_names(what: &'static str) -> ProgressBar {
     let style = ProgressStyle::with_template("{msg} {human_pos} names, {elapsed}");
     progress_bar(what).with_style(style.expect("the template is valid"))
 }
+
+/// A progress bar for so many packs.
+pub(crate) fn progress_packs(what: &'static str, count: usize) -> ProgressBar {
+    let style = ProgressStyle::with_template("{msg} {wide_bar} {pos}/{len} packs {eta}");
+    let bar = progress_bar(what).with_style(style.expect("the template is valid"));
+    bar.set_length(count as u64);
+    bar
+}

@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use super::folder::{Folder, Stamp};
 use super::packs::{Kind, List, PackFiles, PackWriter, Place};
+use crate::tools::progress::progress_packs;
 use crate::tools::scratch::Scratch;
 
 /// The key of the [`Head`]. Its number changes with the encoding.
@@ -161,7 +162,7 @@ impl Catalog {
                 });
             pack.stamps.take_if(|_| !is_same || new.remove(&pack.hash).is_none());
         }
-        for files in new.into_values() {
+        for files in progress_packs("reading lists", new.len()).wrap_iter(new.into_values()) {
             if let Some(list) = writer.mend(&files, recheck)? {
                 self.add_pack(files.hash, &list)?;
             }

@@ -75,7 +75,7 @@ impl Directory {
     /// The files that a backup has, as of the last listing.
     pub(super) fn files_of(&self, name: &str) -> Vec<String> {
         let mut files = both_files(name).to_vec();
-        files.retain(|file| self.folders.backups.stamp(file).is_some());
+        files.retain(|file| self.folders.backups.has(file));
         files
     }
 
@@ -84,7 +84,7 @@ impl Directory {
     pub(super) fn leftovers(&self, packs: Option<&Packs>) -> anyhow::Result<Vec<String>> {
         let mut lone = self.names()?;
         lone.pop();
-        lone.retain(|name| self.folders.backups.stamp(name).is_none());
+        lone.retain(|name| !self.folders.backups.has(name));
         if lone.is_empty() {
             return Ok(lone);
         }
@@ -195,7 +195,7 @@ impl Directory {
         let folder = &self.folders.backups;
         for suffix in [COPY, ""] {
             let files = names.iter().map(|name| format!("{name}{suffix}"));
-            files.filter(|it| folder.stamp(it).is_some()).try_for_each(|it| folder.remove(&it))?;
+            files.filter(|it| folder.has(it)).try_for_each(|it| folder.remove(&it))?;
             folder.sync_names()?;
         }
         Ok(())

@@ -47,6 +47,10 @@ pub(super) trait FolderCalls: Debug + Send + Sync {
     /// Sorted. [`Self::stamp`] and [`Self::size`] may answer as of the last such call.
     fn names(&self) -> anyhow::Result<Vec<String>>;
     fn stamp(&self, name: &str) -> Option<Stamp>;
+    /// False only if it is known to be absent.
+    fn has(&self, name: &str) -> bool {
+        self.stamp(name).is_some()
+    }
     /// Fails unless it is a file that can be read without waiting for ever.
     fn size(&self, name: &str) -> anyhow::Result<u64>;
     /// Reads exactly `len` bytes. [`super::unchecked::is_refusal`] tells what an error means.

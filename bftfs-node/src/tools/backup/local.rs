@@ -84,6 +84,10 @@ impl FolderCalls for Disk {
         fs::metadata(self.path(name)).ok().map(|it| (it.len(), it.ctime(), it.ctime_nsec()))
     }
 
+    fn has(&self, name: &str) -> bool {
+        !fs::symlink_metadata(self.path(name)).is_err_and(|it| it.kind() == io::ErrorKind::NotFound)
+    }
+
     fn size(&self, name: &str) -> anyhow::Result<u64> {
         let found = fs::metadata(self.path(name))?;
         ensure!(found.is_file(), "it is not a regular file");

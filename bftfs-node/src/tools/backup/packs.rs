@@ -23,6 +23,7 @@ use self::rebuild::Rebuilt;
 pub(super) use self::write::PackWriter;
 use super::folder::Folder;
 use super::unchecked::{Unchecked, any_copy, is_unchecked};
+use crate::tools::progress::progress_packs;
 use crate::tools::scratch::{Scratch, ScratchError};
 use crate::tools::unwind;
 
@@ -118,7 +119,9 @@ impl Packs {
             hidden: None,
             cache: Mutex::new(purpose.scratch()),
         };
-        PackFiles::all(folder)?.into_iter().try_for_each(|files| packs.add_pack(files))?;
+        let all = PackFiles::all(folder)?.into_iter();
+        let mut all = progress_packs("reading lists", all.len()).wrap_iter(all);
+        all.try_for_each(|files| packs.add_pack(files))?;
         Ok(packs)
     }
 

@@ -92,7 +92,7 @@ impl Retrying {
         self.refused.lock().contains_key(name)
     }
 
-    /// An object that fails while the server lists objects is damaged or refused. That is no outage.
+    /// An object that fails while the server lists objects is damaged or refused: no outage.
     pub(super) fn get(&self, name: &str, range: &Range<u64>) -> Result<Bytes, ObjectError> {
         if let Some(why) = self.refused.lock().get(name) {
             return Err(why.clone());
