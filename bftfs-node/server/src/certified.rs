@@ -8,7 +8,6 @@ use bftfs_proto::Digest;
 use bftfs_proto::config::{CHAIN_STEPS_MAX, Cluster};
 use bftfs_proto::members::FORMER_KEYS_MAX;
 use bftfs_proto::message::{Checkpoint, StateRoot, Succession};
-use bftfs_proto::types::{ReplicaId, Seq};
 use serde::{Deserialize, Serialize};
 
 /// A stable checkpoint, its certificate, and the chain of members that leads to the signers.
@@ -54,12 +53,14 @@ pub enum Unproven {
     #[error("change {0} of the replicas is not signed by a quorum of those before: it is forged")]
     Step(u64),
     #[error(
-        "it is not signed by a quorum of the replicas that the cluster file names for its time"
+        "it is not signed by a quorum of the replicas that the cluster file names for its time. \
+         Either it is forged, or the cluster has gone back to a state before these replicas: then \
+         use a cluster file from the time of the backup"
     )]
     Unsigned,
     #[error(
-        "its signers have changed so often since that the cluster file has forgotten their keys: \
-         use an older cluster file"
+        "the cluster file does not know which keys its signers had. They have changed too often \
+         since, or the cluster has gone back to an earlier state: use an older cluster file"
     )]
     Forgotten,
 }
@@ -83,10 +84,9 @@ impl Certified {
         {
             return Err(Unproven::Unsigned);
         }
-        let is_forgotten = |id: &ReplicaId| has_forgotten(&cluster, *id, seq);
-        let invalid = self.certificate.iter().filter(|it| cluster.verify_checkpoint(it).is_err());
-        let invalid: Vec<_> = invalid.map(|claim| claim.replica).collect();
-        if !invalid.is_empty() && invalid.iter().all(is_forgotten) {
+        let mut invalid = self.certificate.clone();
+        invalid.retain(|claim| cluster.verify_checkpoint(claim).is_err());
+        if !invalid.is_empty() && invalid.iter().all(|claim| may_be_true(&cluster, claim)) {
             return Err(Unproven::Forgotten);
         }
         if !invalid.is_empty() || signers.len() < cluster.quorum_at(seq) {
@@ -135,11 +135,15 @@ impl Certified {
     }
 }
 
-/// Whether the key that a replica had at `seq` may be missing. A full list of former keys loses its
-/// second entry.
-fn has_forgotten(cluster: &Cluster, id: ReplicaId, seq: Seq) -> bool {
-    let former = cluster.members.replicas.get(&id).map_or(&[][..], |changed| &changed.former);
-    former.len() == FORMER_KEYS_MAX
-        && cluster.in_effect(former[0].until) < seq
-        && seq <= cluster.in_effect(former[1].until)
+/// Whether the key of a claim's time may be missing, or the claim bears an earlier one of its
+/// signer. A full list of former keys loses its second entry, and a cluster that has gone back
+/// reaches the same batch again with later keys.
+fn may_be_true(cluster: &Cluster, claim: &Checkpoint) -> bool {
+    let changed = cluster.members.replicas.get(&claim.replica);
+    let former = changed.map_or(&[][..], |changed| &changed.former);
+    let is_forgotten = former.len() == FORMER_KEYS_MAX
+        && cluster.in_effect(former[0].until) < claim.seq
+        && claim.seq <= cluster.in_effect(former[1].until);
+    is_forgotten
+        || former.iter().filter_map(|it| it.key).any(|key| claim.verify(cluster, &key).is_ok())
 }

@@ -10,7 +10,7 @@ use bftfs_proto::codec;
 use serde::Serialize;
 
 use super::folder::{Access, Folders, write_file};
-use super::packs::{PACK_BYTES, PackWriter, Packs, Purpose};
+use super::packs::{PACK_BYTES, PackWriter, Packs, Purpose, sentinel};
 use super::summary::{Summary, name_of};
 use super::unchecked::{Unchecked, any_copy, is_unchecked};
 use super::{address, local, remote};
@@ -79,16 +79,29 @@ impl Directory {
         files
     }
 
-    /// The backups that an earlier release has pruned. It leaves their second files, but takes
-    /// blocks from the packs that it knows, and keeps the newest backup unless that is named.
-    pub(super) fn leftovers(&self, packs: Option<&Packs>) -> anyhow::Result<Vec<String>> {
-        let mut lone = self.names()?;
-        lone.pop();
+    /// Whether an earlier release may have pruned since the last backup, as of the last listing.
+    pub(super) fn may_have_leftovers(&self) -> bool {
+        !self.folders.packs.has(&sentinel::files().first())
+    }
+
+    /// Those of these backups that an earlier release has pruned. It leaves their second files, but
+    /// takes blocks from the packs that it knows.
+    pub(super) fn leftovers(
+        &self,
+        names: &[String],
+        packs: Option<&Packs>,
+    ) -> anyhow::Result<Vec<String>> {
+        let mut lone = names.to_vec();
         lone.retain(|name| !self.folders.backups.has(name));
-        if lone.is_empty() {
-            return Ok(lone);
+        if !lone.is_empty() && packs.is_none() {
+            self.folders.packs.names()?;
         }
-        let Some(packs) = packs else { return self.leftovers(Some(&self.packs(Purpose::Read)?)) };
+        if lone.is_empty() || !self.may_have_leftovers() {
+            return Ok(Vec::new());
+        }
+        let Some(packs) = packs else {
+            return self.leftovers(&lone, Some(&self.packs(Purpose::Read)?));
+        };
         lone.retain(|name| {
             let (Ok(backup), mut is_gone) = (self.read(name), false) else { return false };
             let walked = packs.each_block(backup.root.service, |digest, _| {
@@ -102,16 +115,24 @@ impl Directory {
         self.if_reachable(Ok(lone))
     }
 
-    /// The names without the [`Self::leftovers`].
-    pub(super) fn kept_names(&self, packs: Option<&Packs>) -> anyhow::Result<Vec<String>> {
-        let leftovers = self.leftovers(packs)?;
-        Ok(self.names()?.into_iter().filter(|name| !leftovers.contains(name)).collect())
+    /// Takes the [`Self::leftovers`] out of these names. Returns whether there were any.
+    pub(super) fn drop_leftovers(
+        &self,
+        names: &mut Vec<String>,
+        packs: Option<&Packs>,
+    ) -> anyhow::Result<bool> {
+        let leftovers = self.leftovers(names, packs)?;
+        names.retain(|name| !leftovers.contains(name));
+        Ok(!leftovers.is_empty())
     }
 
     /// The backup of this name, or else the newest one.
     pub(super) fn find(&self, name: Option<&str>) -> anyhow::Result<String> {
         let (mut names, path) = (self.names()?, &self.folders.shown);
         let Some(name) = name else {
+            if names.last().is_some_and(|newest| !self.folders.backups.has(newest)) {
+                self.drop_leftovers(&mut names, None)?;
+            }
             return names.pop().with_context(|| format!("there is no backup in {path}"));
         };
         let found = names.into_iter().find(|other| other == name);
@@ -141,7 +162,9 @@ impl Directory {
 
     pub(super) fn summaries(&self) -> anyhow::Result<Listed> {
         let (mut listed, mut failures) = (Listed::default(), Vec::new());
-        for name in self.kept_names(None)? {
+        let mut names = self.names()?;
+        self.drop_leftovers(&mut names, None)?;
+        for name in names {
             match self.read(&name) {
                 Ok(backup) => listed.backups.push(Summary::of(&backup)),
                 Err(why) => failures.push((name, why)),
@@ -163,16 +186,17 @@ impl Directory {
         self.write(backup, &both_files(&name_of(backup)))
     }
 
-    /// Writes the files that backups lack, and with `recheck` the damaged ones. Returns their size.
-    pub(super) fn mend(&self, recheck: bool) -> anyhow::Result<u64> {
+    /// Writes the files that these backups lack, and with `recheck` the damaged ones. Returns their
+    /// size.
+    pub(super) fn mend(&self, names: &[String], recheck: bool) -> anyhow::Result<u64> {
         let mut bytes = 0;
-        for name in self.kept_names(None)? {
-            let (present, mut lacking) = (self.files_of(&name), both_files(&name).to_vec());
-            let is_damaged = |file| self.read_file(&name, file).is_err_and(|it| !is_unchecked(&it));
+        for name in names {
+            let (present, mut lacking) = (self.files_of(name), both_files(name).to_vec());
+            let is_damaged = |file| self.read_file(name, file).is_err_and(|it| !is_unchecked(&it));
             lacking.retain(|file| !present.contains(file));
             lacking.extend(present.iter().filter(|file| recheck && is_damaged(file)).cloned());
             if !lacking.is_empty()
-                && let Ok(backup) = self.read(&name)
+                && let Ok(backup) = self.read(name)
             {
                 bytes += self.write(&backup, &lacking)?;
             }

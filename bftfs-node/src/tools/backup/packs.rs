@@ -4,6 +4,7 @@ mod files;
 mod list;
 mod rebuild;
 mod remains;
+pub(super) mod sentinel;
 mod write;
 
 use std::cmp::Reverse;
@@ -11,7 +12,8 @@ use std::sync::OnceLock;
 
 use anyhow::anyhow;
 use bftfs_state::{
-    Block, Children, Digest, OpenError, Source, block_children, keyed_children, value_digest,
+    Block, Children, Digest, OpenError, Source, block_children, is_block, keyed_children,
+    value_digest,
 };
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -138,14 +140,15 @@ impl Packs {
             is_cached: OnceLock::new(),
         };
         pack.faults.iter().for_each(|(_, why)| pack.note(why));
-        // Bytes that were inserted may have moved the blocks.
+        // Bytes that were inserted or dropped have moved the blocks behind them.
         let fits = |list: &&List| {
-            let is_longer = |name| self.folder.size(name).is_ok_and(|it| it > list.pack_bytes());
-            !pack.files.with_blocks().all(is_longer)
+            let differs = |name| self.folder.size(name).is_ok_and(|it| it != list.pack_bytes());
+            !pack.files.with_blocks().all(differs)
         };
         let (fitting, number) = (list.as_ref().filter(fits), self.all.len());
+        pack.kind = list.as_ref().map_or(Kind::Contents, List::kind);
         if let Some(list) = fitting {
-            (pack.kind, pack.size) = (list.kind(), Some(list.pack_bytes()));
+            pack.size = Some(list.pack_bytes());
         } else if pack.files.with_blocks().next().is_some() {
             self.rebuild(&pack, list.as_ref())?;
             self.hidden = self.hidden.or_else(|| pack.refusal().map(|_| number));
@@ -242,6 +245,23 @@ impl Packs {
         let pack = &self.all[place.pack];
         let read = |name| read_block(&self.folder, name, place).inspect_err(|why| pack.note(why));
         any_copy(pack.files.with_blocks(), read).map_err(|why| why.expect("a file has the block"))
+    }
+
+    /// Reads blocks of one pack, which are in their order there. If all are intact, that takes one
+    /// request.
+    pub(super) fn read_span(&self, places: &[Place]) -> anyhow::Result<Vec<Bytes>> {
+        let (Some(first), Some(last)) = (places.first(), places.last()) else { return Ok(vec![]) };
+        let name = self.all[first.pack].files.with_blocks().next().expect("a file has the blocks");
+        let len = usize::try_from(last.at + u64::from(last.len) - first.at)?;
+        let span = self.folder.read(name, first.at, len).unwrap_or_default();
+        let read = |place: &Place| {
+            let at = usize::try_from(place.at - first.at)?;
+            match span.get(at..at + place.len as usize).filter(|it| is_block(&place.digest, it)) {
+                Some(block) => Ok(span.slice_ref(block)),
+                None => self.read_at(place).or_else(|_| self.read(&place.digest)),
+            }
+        };
+        places.iter().map(read).collect()
     }
 
     /// Reads an intact copy of a block.

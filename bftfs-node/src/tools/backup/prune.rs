@@ -57,16 +57,21 @@ pub(super) struct Pruned {
 pub(super) fn prune(dir: &Directory, policy: &Policy) -> anyhow::Result<Pruned> {
     let named = policy.names.iter().map(|name| dir.find(Some(name)));
     let mut removed = named.collect::<anyhow::Result<Vec<_>>>()?;
+    let names = dir.names()?;
     let packs = dir.packs(Purpose::Prune).map_err(|why| match why.downcast::<ScratchError>() {
         Ok(why) => anyhow!("nothing was removed: {why}"),
         Err(why) => why,
     })?;
-    removed.extend(dir.leftovers(Some(&packs))?);
-    let mut candidates = Vec::new();
-    for name in dir.names()?.into_iter().filter(|name| !removed.contains(name)) {
-        let backup = dir.if_reachable(dir.read(&name).map_err(|why| refusal(&name, why)))?;
-        candidates.push(Candidate::new(name, &backup));
+    let (leftovers, mut candidates) = (dir.leftovers(&names, Some(&packs))?, Vec::new());
+    for name in names.into_iter().filter(|name| !leftovers.contains(name)) {
+        let is_named = removed.contains(&name);
+        match dir.if_reachable(Ok(dir.read(&name)))? {
+            Ok(backup) => candidates.push(Candidate::new(name, &backup, is_named)),
+            Err(_) if is_named => {}
+            Err(why) => return Err(refusal(&name, why)),
+        }
     }
+    removed.extend(leftovers);
     let mut warnings = choose(&mut candidates, policy)?;
     let mut live = Live::new(&packs, policy.compact);
     for Candidate { name, root, .. } in candidates.iter().rev().filter(|it| it.is_kept) {
@@ -105,7 +110,7 @@ fn refusal(name: &str, why: anyhow::Error) -> anyhow::Error {
 /// Decides which backups are kept, and returns warnings. The oldest backup is first.
 fn choose(all: &mut [Candidate], policy: &Policy) -> anyhow::Result<Vec<String>> {
     let (mut newest, mut by_date) = (None, policy.calendar.chooser());
-    for (place, backup) in (0..).zip(all.iter_mut().rev()) {
+    for (place, backup) in (0..).zip(all.iter_mut().rev().filter(|it| !it.is_named)) {
         let (id, time) = *newest.get_or_insert((backup.cluster, backup.time));
         let age = Duration::from_nanos(time.0.saturating_sub(backup.time.0));
         let by_count = policy.keep.map(|keep| place < keep);
@@ -125,7 +130,7 @@ fn choose(all: &mut [Candidate], policy: &Policy) -> anyhow::Result<Vec<String>>
             bail!("nothing was removed, because {why}");
         }
         for backup in &mut *all {
-            backup.is_kept = true;
+            backup.is_kept = !backup.is_named;
         }
     }
     Ok(keep_both_histories(all).into_iter().chain(ahead).collect())

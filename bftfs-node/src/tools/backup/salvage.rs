@@ -27,6 +27,12 @@ pub(super) fn salvage(
             anyhow::bail!("{why:#}, but now it can: run the command again");
         }
     }
+    // No option does without a page.
+    if let Some(why) =
+        packs.each_block(backup.root.service, |_, _| Ok(())).err().filter(is_unchecked)
+    {
+        return Err(why.context("cannot tell what is lost"));
+    }
     let remains = Remains::new(move |digest| {
         packs.read(digest).map_err(|why| match packs.folder.check_reachable() {
             Err(outage) => Unread::Failed(outage.into()),

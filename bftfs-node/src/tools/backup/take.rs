@@ -23,7 +23,7 @@ use tracing::{info, warn};
 
 use super::catalog::{Catalog, Outdated, claim};
 use super::directory::Directory;
-use super::packs::{Kind, PackWriter};
+use super::packs::{Kind, PackWriter, sentinel};
 use super::summary::Summary;
 use super::unchecked::{any_copy, is_unchecked};
 use crate::tools::progress::progress_count;
@@ -181,9 +181,12 @@ pub(super) fn take(
     let claimed = home.filter(|_| dir.folders.packs.is_remote()).map(claim).transpose();
     let claimed = claimed.inspect_err(|why| warn!("looking for all blocks, because {why}"));
     let home = home.filter(|_| claimed.is_ok());
-    let (root, mut written_bytes) = (backup.root.service, dir.mend(recheck)?);
+    let mut names = dir.names()?;
+    let has_leftovers = dir.drop_leftovers(&mut names, None)?;
+    let (root, mut written_bytes) = (backup.root.service, dir.mend(&names, recheck)?);
     let mut attempt = |catalog: Catalog| {
         let mut writer = dir.writer();
+        writer.has_leftovers = has_leftovers;
         let copied = catalog
             .follow_packs(&mut writer, recheck)
             .and_then(|catalog| copy(catalog, root, read, &mut writer, recheck));
@@ -201,6 +204,9 @@ pub(super) fn take(
     let (catalog, packs) =
         copied.unwrap_or_else(|| attempt(Catalog::create(&dir.folders.packs, home)?))?;
     let bytes = catalog.bytes();
+    if !has_leftovers {
+        written_bytes += sentinel::mend(&dir.folders.packs, recheck)?;
+    }
     written_bytes += dir.add(backup)?;
     if let Some(home) = home
         && let Err(why) = catalog.save(root, packs)

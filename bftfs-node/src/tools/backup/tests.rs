@@ -10,6 +10,7 @@ mod histories;
 mod pruning;
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Barrier;
 use std::thread;
@@ -33,7 +34,7 @@ use tempfile::TempDir;
 
 use super::directory::Directory;
 use super::folder::Access;
-use super::packs::{Kind, Purpose};
+use super::packs::{Kind, Purpose, sentinel};
 use super::prune::{Policy, prune};
 use super::restore::{Restore, Restored, restore};
 use super::take::{ReadBlock, Taken, read_pinned, take};
@@ -250,7 +251,7 @@ impl World {
     fn contents(&self) -> Vec<PathBuf> {
         let mut packs: Vec<_> =
             self.files("list").iter().map(|it| it.with_extension("pack")).collect();
-        packs.retain(|pack| pack.exists());
+        packs.retain(|pack| pack.exists() && !pack.ends_with(sentinel::files().first()));
         packs.sort_by_key(|pack| pack.metadata().unwrap().len());
         packs
     }
@@ -306,6 +307,20 @@ fn flip(path: &Path, at: usize) {
     fs::write(path, bytes).unwrap();
 }
 
+/// Runs the test of this name again, in a process that has no temporary directory. Returns false in
+/// that process.
+fn has_passed_without_scratch_space(name: &str) -> bool {
+    const NOWHERE: &str = "/dev/null/none";
+    if std::env::var_os("TMPDIR").is_some_and(|dir| dir == NOWHERE) {
+        return false;
+    }
+    let mut child = std::process::Command::new(std::env::current_exe().unwrap());
+    let said = child.arg(name).env("TMPDIR", NOWHERE).output().unwrap().stdout;
+    let said = String::from_utf8(said).unwrap();
+    assert!(said.contains(" 1 passed"), "{said}");
+    true
+}
+
 fn flip_end(path: &Path, back: usize) {
     flip(path, fs::read(path).unwrap().len() - back);
 }
@@ -358,4 +373,25 @@ fn commands_that_begin_at_once_share_a_new_directory() {
         threads.into_iter().flat_map(|thread| thread.join().unwrap()).collect()
     });
     assert!(errors.is_empty(), "{:#}", errors[0]);
+}
+
+#[test]
+fn a_directory_that_cannot_be_searched_is_not_damaged() {
+    let mut world = World::new();
+    world.back_up();
+    let (top, backups) = (world.dir.path(), world.backups().join("backups"));
+    let mode = |path: &Path, mode| fs::set_permissions(path, fs::Permissions::from_mode(mode));
+    mode(top, 0o755).unwrap();
+    let (path, file) = (world.backups(), world.first.clone());
+    // As after `chmod 644 *`. Root would not be refused.
+    mode(&backups, 0o644).unwrap();
+    let as_user = || {
+        let user = rustix::process::Uid::from_raw(4321);
+        let _only_root_can = rustix::thread::set_thread_res_uid(None, user, None);
+        verify(&Directory::open(&path, Access::Read)?, &file, None)
+    };
+    let found = thread::scope(|scope| scope.spawn(as_user).join().unwrap());
+    mode(&backups, 0o755).unwrap();
+    let found: Verified = found.unwrap();
+    assert!(!found.is_damaged(), "{found:?}");
 }

@@ -69,13 +69,14 @@ pub(super) fn verify(
     file: &ClusterFile,
     only: Option<&str>,
 ) -> anyhow::Result<Verified> {
-    let chosen = dir.find(only)?;
+    // Before the packs are listed: in a bucket, a backup may be added meanwhile.
+    let (chosen, mut names) = (dir.find(only)?, dir.names()?);
     let purpose = if only.is_some() { Purpose::Read } else { Purpose::Verify };
     let (packs, mut found) = (Arc::new(dir.packs(purpose)?), Verified::default());
     let (names, unread) = match only {
         Some(_) => (vec![chosen], None),
         None => {
-            let names = dir.kept_names(Some(&packs))?;
+            dir.drop_leftovers(&mut names, Some(&packs))?;
             check_files(dir, &names, &mut found);
             (names, Some(read_all(&packs, &mut found)?))
         }
@@ -117,13 +118,13 @@ fn check_files(dir: &Directory, names: &[String], found: &mut Verified) {
         if faults.len() < files.len() {
             faults.iter().for_each(|why| found.note(why));
         }
-    }
-    // An earlier release writes no second file, and prunes only the first of older backups.
-    if let Some(newest) = names.last()
-        && let [file] = &dir.files_of(newest)[..]
-        && file != newest
-    {
-        found.damages.push(only_copy(&dir.folders.backups.shown(file)));
+        // An earlier release writes no second file.
+        if let [file] = &files[..]
+            && file != name
+            && !dir.may_have_leftovers()
+        {
+            found.damages.push(only_copy(&dir.folders.backups.shown(file)));
+        }
     }
 }
 

@@ -16,6 +16,8 @@ const PACK: &str = ".pack";
 const COPY: &str = ".copy";
 /// The list again, for contents. Without it, a pack that loses its end loses all its blocks.
 const LIST: &str = ".list";
+/// A smaller file is cheaper to fetch whole than with a request for each part.
+const SMALL_BYTES: usize = 1 << 20;
 
 /// A file that cannot be used, and why.
 pub(in crate::tools::backup) type Fault = (String, anyhow::Error);
@@ -72,6 +74,14 @@ impl PackFiles {
         is_thorough: bool,
     ) -> (Option<List>, Vec<Fault>) {
         let (mut found, mut faults) = (None, Vec::new());
+        // A command that checks the lists also needs all metadata, and a bucket's folder keeps it.
+        if let [first, _] = self.with_blocks().collect::<Vec<_>>()[..]
+            && let Ok(Ok(size @ ..SMALL_BYTES)) = folder.size(first).map(usize::try_from)
+            && is_thorough
+            && folder.is_remote()
+        {
+            let _fails_again_below = folder.read(first, 0, size);
+        }
         for name in &self.names {
             let read = if has_blocks(name) { List::read_end } else { List::read_alone };
             let outcome = match &found {

@@ -24,6 +24,8 @@ pub(in crate::tools::backup) struct PackWriter {
     begun: usize,
     /// The hashes of packs with a file that the place refuses. It may refuse a new one too.
     pub(in crate::tools::backup) refused: BTreeSet<String>,
+    /// An earlier release has pruned, so a pack without its first file is not to be mended.
+    pub(in crate::tools::backup) has_leftovers: bool,
     /// The hashes of the packs that are complete, by their numbers.
     pub(in crate::tools::backup) hashes: BTreeMap<usize, String>,
     /// The size of all that was written.
@@ -65,7 +67,8 @@ impl Filling {
 impl PackWriter {
     pub(in crate::tools::backup) fn new(folder: &Folder, pack_bytes: u64) -> Self {
         let (folder, refused, hashes) = (folder.clone(), BTreeSet::new(), BTreeMap::new());
-        Self { folder, pack_bytes, filling: [None, None], begun: 0, refused, hashes, bytes: 0 }
+        let (filling, has_leftovers) = ([None, None], false);
+        Self { folder, pack_bytes, filling, begun: 0, refused, has_leftovers, hashes, bytes: 0 }
     }
 
     /// Returns the number of the block's pack, and its offset.
@@ -142,8 +145,8 @@ impl PackWriter {
         files: &PackFiles,
         recheck: bool,
     ) -> io::Result<Option<List>> {
-        // An earlier release that removes a pack leaves its list.
-        if files.with_blocks().next().is_none() {
+        let is_pruned = self.has_leftovers && !files.names.contains(&files.first());
+        if is_pruned || files.with_blocks().next().is_none() {
             return Ok(None);
         }
         let (list, mut faults) = files.read_list(&self.folder, true);

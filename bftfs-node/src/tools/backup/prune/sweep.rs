@@ -5,17 +5,18 @@
 
 use anyhow::Context as _;
 use bftfs_state::Digest;
-use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::tools::backup::directory::Directory;
-use crate::tools::backup::packs::{Kind, Pack, Packs, Place};
+use crate::tools::backup::packs::{Kind, PACK_BYTES, Pack, Packs, Place, sentinel};
 use crate::tools::backup::unchecked::is_unchecked;
 use crate::tools::progress::progress_bar;
 use crate::tools::scratch::Scratch;
 
 /// A pack is written anew when more than one in so many of its bytes are dead.
 const DEAD_PART: u64 = 5;
+/// Fewer dead bytes between live ones are read rather than skipped.
+const GAP_BYTES_MIN: u64 = 64 << 10;
 
 /// The blocks that stay.
 pub(super) struct Live<'a> {
@@ -103,6 +104,7 @@ impl<'a> Live<'a> {
 
     /// The packs that go. Those without live blocks are first: the disk may be full.
     pub(super) fn sparse(&self) -> anyhow::Result<Vec<usize>> {
+        let sentinel = sentinel::files().hash;
         let goes = |&number: &usize| {
             let (pack, live) = (&self.packs.all[number], self.bytes[number]);
             if is_unknown(pack) {
@@ -110,7 +112,7 @@ impl<'a> Live<'a> {
             }
             let tolerated = if self.compact { 0 } else { pack.bytes / DEAD_PART };
             let is_checked = self.compact && pack.kind == Kind::Metadata;
-            pack.bytes - live > tolerated
+            pack.bytes - live > tolerated && pack.files.hash != sentinel
                 || self.must_go(pack)
                 || is_checked && !self.packs.has_two_intact_files(number)
         };
@@ -135,16 +137,20 @@ impl<'a> Live<'a> {
         writer.refused.extend(refused.map(|pack| pack.files.hash.clone()));
         for (done, &number) in (1..).zip(sparse) {
             let (pack, live) = (&all[number], self.bytes[number]);
-            match self.read_live(number) {
-                Ok(blocks) if pack.refusal().is_none() => {
-                    for (kind, digest, bytes) in blocks {
-                        writer.add(kind, &digest, &bytes)?;
+            let mut is_moved = true;
+            for (places, kinds) in self.live_spans(number)? {
+                match self.packs.read_span(&places) {
+                    Ok(blocks) => {
+                        for ((place, kind), bytes) in places.iter().zip(kinds).zip(blocks) {
+                            writer.add(kind, &place.digest, &bytes)?;
+                        }
                     }
-                    emptied.push(&pack.files);
-                    (moved, freed) = (moved + live, freed + pack.bytes - live);
+                    Err(why) => (is_moved, failure) = (false, Some(dir.if_reachable(Ok(why))?)),
                 }
-                Ok(_) => {}
-                Err(why) => failure = Some(dir.if_reachable(Ok(why))?),
+            }
+            if is_moved && pack.refusal().is_none() {
+                emptied.push(&pack.files);
+                (moved, freed) = (moved + live, freed + pack.bytes - live);
             }
             bar.inc(live);
             if moved == 0 || moved >= dir.pack_bytes || done == sparse.len() {
@@ -170,19 +176,30 @@ impl<'a> Live<'a> {
         Err(why).context(format!("a backup that is kept {verdict}: run `bftfs-node backup verify`"))
     }
 
-    fn read_live(&self, number: usize) -> anyhow::Result<Vec<(Kind, Digest, Bytes)>> {
-        let (packs, mut blocks) = (self.packs, Vec::new());
-        if self.bytes[number] == 0 || packs.all[number].refusal().is_some() {
-            return Ok(blocks);
+    /// The live blocks of a pack that goes, in spans to be read at once. Only the largest gap is
+    /// worth a request, and the size of a span is bounded.
+    fn live_spans(&self, number: usize) -> anyhow::Result<Vec<(Vec<Place>, Vec<Kind>)>> {
+        let (mut live, mut spans) = (Vec::new(), Vec::<(Vec<Place>, _)>::new());
+        if self.bytes[number] > 0 && self.packs.all[number].refusal().is_none() {
+            for place in self.packs.list(number)? {
+                let needed = self.blocks.get(&place.digest.0)?.filter(|it| it.stays_at(&place));
+                live.extend(needed.map(|needed| (place, needed.kind)));
+            }
         }
-        for place in packs.list(number)? {
-            let needed = self.blocks.get(&place.digest.0)?.filter(|it| it.stays_at(&place));
-            let Some(Needed { kind, .. }) = needed else { continue };
-            // A bucket's metadata was fetched already.
-            let here = (kind == Kind::Contents).then(|| packs.read_at(&place).ok()).flatten();
-            blocks.push((kind, place.digest, here.map_or_else(|| packs.read(&place.digest), Ok)?));
+        let gaps = live.array_windows().map(|[(before, _), (after, _)]| {
+            (after.at.saturating_sub(before.at + u64::from(before.len)), after.at)
+        });
+        let split = gaps.max().filter(|(gap, _)| *gap >= GAP_BYTES_MIN).map(|(_, at)| at);
+        for (place, kind) in live {
+            let continues = |span: &&mut (Vec<Place>, Vec<Kind>)| {
+                Some(place.at) != split && place.at < span.0[0].at + PACK_BYTES
+            };
+            match spans.last_mut().filter(continues) {
+                Some(span) => span.extend([(place, kind)]),
+                None => spans.push((vec![place], vec![kind])),
+            }
         }
-        Ok(blocks)
+        Ok(spans)
     }
 }
 

@@ -22,7 +22,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(30);
 const BROKEN_MAX: u32 = 7;
 /// If so many objects stay busy while the server lists them, it has an outage.
 const BUSY_OBJECTS_MAX: u32 = 32;
-/// Maximum number of objects and parts in a listing: 256 TiB of packs.
+/// Maximum number of objects and parts in a listing: 128 TiB of packs.
 const LISTED_MAX: usize = 1 << 22;
 
 #[derive(Debug)]

@@ -1,12 +1,14 @@
 //! Commands on a bucket that are killed or paused at each request, and a bucket that fails.
 
 mod late;
+mod leftovers;
 mod memory;
 mod requests;
 mod rot;
 mod seeded;
 
 use std::collections::{BTreeSet, HashMap};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -306,4 +308,32 @@ fn a_backup_that_is_pruned_during_a_listing_is_no_damage() {
     });
     let listed = dir.unwrap().summaries().unwrap();
     assert_eq!((listed.backups.len(), listed.damages), (1, Vec::new()));
+}
+
+/// Opens the bucket. `job` runs when the command first reads in `packs/`.
+fn open_beside(bucket: &Memory, job: Job) -> Directory {
+    let (same, has_run) = (bucket.clone(), AtomicBool::new(false));
+    let meanwhile = move |_, request: &_| {
+        if matches!(request, Request::Get(name, _) if name.starts_with("packs/"))
+            && !has_run.swap(true, Ordering::Relaxed)
+        {
+            job.run(&same).unwrap();
+        }
+        None
+    };
+    bucket.open_with(Access::Read, meanwhile).unwrap()
+}
+
+#[test]
+fn verify_beside_a_backup_finds_no_damage() {
+    let (world, bucket, backup) = scene();
+    let found = verify(&open_beside(&bucket, backup), &world.first, None).unwrap();
+    assert_intact(&world, &bucket, 0);
+    assert!(!found.is_damaged(), "{:?}", found.backups.last());
+}
+
+#[test]
+fn a_dry_run_beside_a_backup_advises_no_removal() {
+    let (_world, bucket, backup) = scene();
+    prune(&open_beside(&bucket, backup), &Policy { dry_run: true, ..Policy::default() }).unwrap();
 }

@@ -135,6 +135,25 @@ fn a_backup_that_an_earlier_release_has_pruned_stays_away() {
     let policy = Policy { compact: true, ..Policy::default() };
     let pruned = prune(&world.open(&world.backups()), &policy).unwrap();
     assert_eq!((&pruned.removed[..], &pruned.kept[..]), (&names[..1], &kept[..]));
-    assert_eq!(world.files("list").len(), world.contents().len());
+    assert!(world.files("list").iter().all(|list| list.with_extension("pack").exists()));
     assert_two_copies(&world, &kept);
+}
+
+#[test]
+fn bytes_that_a_copy_has_dropped_cost_only_their_block() {
+    let mut world = World { pack_bytes: 64 << 20, ..World::new() };
+    (0..100).for_each(|block| world.write(block, BLOCK));
+    world.back_up();
+    let pack = world.contents().remove(0);
+    // As `dd conv=noerror` does with a sector that it cannot read.
+    let mut bytes = fs::read(&pack).unwrap();
+    bytes.drain(40_960..45_056);
+    fs::write(&pack, bytes).unwrap();
+    let lost = || {
+        let packs = world.open(&world.backups()).packs(Purpose::Read).unwrap();
+        world.tree.snapshot().blocks().filter(|it| packs.read(&it.digest).is_err()).count()
+    };
+    let with_list = lost();
+    fs::remove_file(pack.with_extension("list")).unwrap();
+    assert_eq!((with_list, lost()), (1, 1), "with the second list, and without");
 }

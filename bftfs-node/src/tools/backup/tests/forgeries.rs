@@ -24,7 +24,11 @@ fn with_backup() -> World {
 fn one_changed_byte_is_found_wherever_it_is() {
     let world = with_backup();
     let files = record::files(&world.backups());
-    assert_eq!(files.len(), 7, "the lock, and two files for the backup and for each pack");
+    assert_eq!(
+        files.len(),
+        9,
+        "the lock, and two files for the backup and for each of three packs"
+    );
     for (path, whole) in files.iter().filter(|(_, whole)| !whole.is_empty()) {
         let flipped = (0..whole.len()).map(|at| {
             let mut bytes = whole.clone();

@@ -68,3 +68,23 @@ fn while_a_backup_is_dated_ahead_only_named_ones_are_removed() {
     assert_eq!((&kept[..2], warnings.len()), (&names[1..], 1));
     assert_eq!(keep(&world, 1, &[ahead]), (names[2..].to_vec(), vec![]));
 }
+
+#[test]
+fn an_abandoned_backup_is_not_forged_after_a_refresh_in_the_new_history() {
+    let mut world = World::new();
+    back_up_at(&mut world, 100_000);
+    world.back_up();
+    world.refresh();
+    assert!(world.verify(&world.backups()).is_intact());
+    let found = verify(&world.open(&world.backups()), &world.file, None).unwrap();
+    assert!(!found.is_damaged(), "{found:?}");
+}
+
+#[test]
+fn naming_another_backup_does_not_remove_the_abandoned_history() {
+    let mut world = World::new();
+    let [abandoned, first, _] = [640, 256, 1024].map(|batch| back_up_at(&mut world, batch));
+    let policy = Policy { keep: Some(1), names: vec![first], ..Policy::default() };
+    let pruned = prune(&world.open(&world.backups()), &policy).unwrap();
+    assert!(pruned.kept.contains(&abandoned) && pruned.warnings[0].contains("only this time"));
+}

@@ -146,14 +146,8 @@ fn backups_of_another_cluster_do_not_displace_the_newest() {
 
 #[test]
 fn without_room_for_its_index_prune_removes_nothing() {
-    const NAME: &str = "pruning::without_room_for_its_index_prune_removes_nothing";
-    const NOWHERE: &str = "/dev/null/none";
-    // Only another process can have another environment.
-    if std::env::var_os("TMPDIR").is_none_or(|dir| dir != NOWHERE) {
-        let mut child = std::process::Command::new(std::env::current_exe().unwrap());
-        let said = child.arg(NAME).env("TMPDIR", NOWHERE).output().unwrap().stdout;
-        let said = String::from_utf8(said).unwrap();
-        return assert!(said.contains(" 1 passed"), "{said}");
+    if has_passed_without_scratch_space("without_room_for_its_index_prune_removes_nothing") {
+        return;
     }
     let mut world = differences::large();
     for _ in 0..2 {

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 
 use crate::tools::backup::directory::Directory;
 use crate::tools::backup::folder::Access;
+use crate::tools::backup::packs::sentinel;
 use crate::tools::backup::remote::open_objects;
 
 const LISTED_MAX: usize = 3;
@@ -47,7 +48,8 @@ impl Memory {
 
     /// The packs of contents.
     pub(super) fn contents(&self) -> Vec<String> {
-        let lists = self.keys("packs/");
+        let mut lists = self.keys("packs/");
+        lists.retain(|key| !key.contains(&sentinel::files().hash));
         lists
             .iter()
             .filter_map(|key| Some(format!("{}.pack", key.strip_suffix(".list")?)))

@@ -36,3 +36,60 @@ fn prune_and_extract_read_no_contents_and_make_few_requests_for_each_pack() {
         assert!(reads <= 2 * contents.len() + 4 * (packs - contents.len()), "{reads} for {packs}");
     }
 }
+
+fn reads_of_packs(bucket: &Memory) -> usize {
+    let is_read = |it: &&_| matches!(it, Request::Get(name, _) if name.starts_with("packs/"));
+    bucket.requests.lock().iter().filter(is_read).count()
+}
+
+#[test]
+fn prune_makes_few_requests_for_a_pack_that_it_writes_anew() {
+    let (mut world, bucket) = (World::new(), Memory::new(64 << 20));
+    (0..400).for_each(|block| world.write(block, BLOCK));
+    Job::backup(&mut world).run(&bucket).unwrap();
+    (0..400).filter(|block| block % 4 != 0).for_each(|block| world.write(block, BLOCK));
+    Job::backup(&mut world).run(&bucket).unwrap();
+    let (packs, bucket) = (bucket.keys("packs/").len() / 2, bucket.copy());
+    let policy = Policy { keep: Some(1), ..Policy::default() };
+    prune(&bucket.open(Access::Change).unwrap(), &policy).unwrap();
+    let reads = reads_of_packs(&bucket);
+    assert!(reads <= 4 * packs + 1, "{reads} reads for {packs} packs");
+}
+
+#[test]
+fn compacting_makes_few_requests_for_each_pack() {
+    let (mut world, bucket) = (World::new(), Memory::new(64 << 20));
+    for day in 0..30 {
+        world.set_attribute(&day.to_string(), 8);
+        Job::backup(&mut world).run(&bucket).unwrap();
+    }
+    let (packs, bucket) = (bucket.keys("packs/").len() / 2, bucket.copy());
+    let policy = Policy { compact: true, ..Policy::default() };
+    prune(&bucket.open(Access::Change).unwrap(), &policy).unwrap();
+    let reads = reads_of_packs(&bucket);
+    assert!(reads <= 4 * packs + 1, "{reads} reads for {packs} packs");
+}
+
+#[test]
+fn prune_without_scratch_space_removes_all_or_nothing() {
+    if has_passed_without_scratch_space("prune_without_scratch_space_removes_all_or_nothing") {
+        return;
+    }
+    let (mut world, bucket) = (World::new(), Memory::new(64 << 20));
+    for number in 0..12 {
+        let (name, mode, mask, exclusive) = (number.to_string().into(), 0o644, 0, true);
+        let truncate = false;
+        world.execute(Operation::Create { parent: ROOT, name, mode, mask, exclusive, truncate });
+    }
+    for count in [12, 6] {
+        for number in 0..count {
+            let value = world.time.to_le_bytes().repeat(if count == 12 { 4096 } else { 1 }).into();
+            let (ino, name, mode) = (Ino(3 + number), "user.a".into(), XattrMode::Set);
+            world.execute(Operation::Setxattr { ino, name, value, mode });
+        }
+        Job::backup(&mut world).run(&bucket).unwrap();
+    }
+    let policy = Policy { keep: Some(1), ..Policy::default() };
+    let outcome = prune(&bucket.open(Access::Change).unwrap(), &policy);
+    assert_eq!(bucket.keys("backups/").len(), if outcome.is_ok() { 2 } else { 4 }, "{outcome:?}");
+}

@@ -1,6 +1,10 @@
 //! Packs of which a server gives only a part.
 
+use super::leftovers::back_up;
 use super::*;
+use crate::tools::backup::salvage::salvage;
+use crate::tools::salvage::Wanted;
+use crate::tools::unwind;
 
 #[test]
 fn reads_that_fail_for_fifteen_seconds_are_no_damage() {
@@ -30,7 +34,9 @@ fn a_pack_whose_end_is_unreadable_or_cut_off_gives_the_blocks_before() {
             }
         }
         let whole = bucket.open(Access::List).unwrap().packs(Purpose::Read).unwrap();
-        let packs = whole.all.iter().enumerate().filter(|(_, pack)| pack.kind == Kind::Contents);
+        let packs = whole.all.iter().enumerate().filter(|(_, pack)| {
+            pack.kind == Kind::Contents && pack.files.hash != sentinel::files().hash
+        });
         for (number, pack) in packs {
             let (key, cut) = (format!("packs/{}", pack.files.first()), bucket.copy());
             let end = (bucket.objects.lock()[&key].len() - 50_000) & !0xffff;
@@ -65,4 +71,21 @@ fn only_the_first_of_many_busy_objects_is_waited_for_long() {
     let waited: Duration = bucket.pauses.lock().iter().sum();
     let others = (count - 1) * Duration::from_millis(15_750);
     assert_eq!(waited, Duration::from_millis(301_750) + others);
+}
+
+#[test]
+fn salvage_does_not_call_refused_metadata_lost() {
+    let (mut world, bucket) = (World::new(), Memory::new(1 << 20));
+    let (name, packs) = back_up(&mut world, &bucket);
+    let copy = packs.iter().find(|key| key.ends_with(".copy")).unwrap();
+    let stem = copy.replace(".copy", "");
+    let dir = bucket.open_with(Access::Read, move |_, request| {
+        matches!(request, Request::Get(name, _) if name.starts_with(&stem))
+            .then_some(ObjectFailure::Refused)
+    });
+    let (dir, wanted) = (dir.unwrap(), Wanted { archive: None, json: true });
+    let run =
+        || salvage(&dir.read(&dir.find(Some(&name))?)?, dir.packs(Purpose::Read)?, true, wanted);
+    let said = format!("{:#}", unwind::catch(run).unwrap_err());
+    assert!(said.starts_with("cannot tell") && !said.contains("--skip-refused"), "{said}");
 }
