@@ -20,7 +20,11 @@ fn prune_and_extract_read_no_contents_and_make_few_requests_for_each_pack() {
     let packs = bucket.keys("packs/").len() / 2;
     let prune = |dir: &_| drop(prune(dir, &Policy::default()).unwrap());
     let extract = |dir: &_| drop(extract::open(dir, None, &trusted, false).unwrap());
-    for command in [&prune as &dyn Fn(&Directory), &extract] {
+    // Without the sentinel.
+    let metadata = packs - contents.len() - 1;
+    for (command, most) in
+        [(&prune as &dyn Fn(&Directory), 2 * packs), (&extract, packs + 2 * metadata)]
+    {
         let bucket = bucket.copy();
         command(&bucket.open(Access::Change).unwrap());
         let mut reads = 0;
@@ -33,7 +37,7 @@ fn prune_and_extract_read_no_contents_and_make_few_requests_for_each_pack() {
                 assert_eq!(at.start, (objects[name].len() - list.len()) as u64);
             }
         }
-        assert!(reads <= 2 * contents.len() + 4 * (packs - contents.len()), "{reads} for {packs}");
+        assert!(reads <= most, "{reads} for {packs}");
     }
 }
 
