@@ -39,7 +39,8 @@ pub trait HostStore: fmt::Debug + Send {
         None
     }
 
-    /// How long new contents stay on the local disk at least, in nanoseconds.
+    /// How long new contents stay on the local disk at least, in nanoseconds. Equal contents that
+    /// are written again before a checkpoint has them count from the first time.
     fn settle_nanos(&self) -> u64 {
         0
     }

@@ -194,9 +194,10 @@ impl Appender {
         let Some((bytes, replaces)) = index.queue.get(&digest).cloned() else { return Ok(()) };
         // A copy that has been dead for longer has not been scrubbed.
         let is_recent = index.is_live(&entry) || index.holds.may_be_read(&entry);
-        // A bucket may have lost its copy years ago, unnoticed (C7).
-        let is_local = index.packs.of(Tier::Local).contains_key(&entry.pack);
-        if !replaces && is_recent && is_local && index.is_placed(&digest, &entry) {
+        // A bucket may have lost its copy years ago, unnoticed (C7). And holders of delegations
+        // expect a block that they have written to stay local for a while.
+        let stays = index.packs.of(Tier::Local).get(&entry.pack).is_some_and(|it| !it.uploaded);
+        if !replaces && is_recent && stays && index.is_placed(&digest, &entry) {
             index.queue.remove(&digest);
             return Ok(());
         }
@@ -304,7 +305,8 @@ impl Appender {
         let file = Arc::new(self.writer.map().disk.create(&pack::name(id))?);
         self.new_names = true;
         let (home, sizes) = (PackHome::Local(file.clone()), PackSizes::default());
-        self.writer.map().index().packs.insert(id, Pack { home, sizes, full: false, stored: 0 });
+        let pack = Pack { home, sizes, full: false, stored: 0, uploaded: false };
+        self.writer.map().index().packs.insert(id, pack);
         Ok(self.current[kind].insert(OpenPack::new(id, file)))
     }
 

@@ -113,7 +113,9 @@ impl IndexStamp {
             let Some(mut pack) = index.packs.get(id).cloned() else {
                 let file = map.disk.open(&pack::name(id)).map_err(|_| stale("a pack is gone"))?;
                 let home = PackHome::Local(Arc::new(file));
-                index.packs.insert(id, Pack { home, sizes, full: true, stored: 0 });
+                index
+                    .packs
+                    .insert(id, Pack { home, sizes, full: true, stored: 0, uploaded: false });
                 dropped.push(id);
                 continue;
             };

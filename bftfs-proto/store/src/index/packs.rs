@@ -64,6 +64,8 @@ pub(crate) struct Pack {
     pub(crate) full: bool,
     /// Its length according to the newest superblock.
     pub(crate) stored: u64,
+    /// It was uploaded since the start, so it may go cold at any time.
+    pub(crate) uploaded: bool,
 }
 
 /// A copy of a pack that is removed when no superblock needs it.
@@ -145,6 +147,10 @@ impl Packs {
 
     pub(crate) fn mark_full(&mut self, id: u32) {
         self.local.get_mut(&id).expect("an open pack is local").full = true;
+    }
+
+    pub(crate) fn mark_uploaded(&mut self, id: u32) {
+        self.local.get_mut(&id).into_iter().for_each(|pack| pack.uploaded = true);
     }
 
     /// A superblock is durable that gives a pack this length.

@@ -64,7 +64,13 @@ impl<'a> Found<'a> {
     /// An index with the packs alone. Damage is no error, because blocks can be repaired.
     fn packs(&self) -> Result<Index, DataError> {
         let mut packs = Packs::default();
-        let full = |home, sizes: PackSizes| Pack { home, sizes, full: true, stored: sizes.len };
+        let full = |home, sizes: PackSizes| Pack {
+            home,
+            sizes,
+            full: true,
+            stored: sizes.len,
+            uploaded: false,
+        };
         for &name in &self.objects.listed {
             packs.insert(name.id, full(PackHome::Cold(name), PackSizes::of(name.len, 0)));
         }

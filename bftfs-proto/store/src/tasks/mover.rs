@@ -115,6 +115,7 @@ impl Mover {
             Err(error) if error.kind() == io::ErrorKind::StorageFull => return Ok(false),
             put => put?,
         }
+        shared.index().packs.mark_uploaded(*id);
         self.uploaded.insert(*id, (name, now()));
         Ok(true)
     }

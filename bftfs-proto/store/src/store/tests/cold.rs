@@ -5,6 +5,7 @@ mod losses;
 mod patience;
 mod refusals;
 mod tidiness;
+mod youth;
 
 use std::collections::HashSet;
 use std::fmt;
