@@ -219,7 +219,7 @@ impl FileClient {
     pub fn handle(&mut self, now: Mono, event: &ClientEvent, cache: &impl AnswerStore) {
         match event {
             ClientEvent::Nudge(about) => {
-                self.behind.ages.nudged(now, about);
+                self.behind.ages.nudged(about);
                 if let Some(top) = nudged_delegation(about) {
                     self.behind.wanted(now, top);
                 }

@@ -9,15 +9,17 @@ use alloc::vec::Vec;
 use core::mem;
 
 use bftfs_proto::types::Mono;
-use bftfs_state::{Tree, TreeEntry};
+use bftfs_state::TreeEntry;
 
 use crate::attributes::Ino;
-use crate::files::data::{Piece, pieces, place_runs};
-use crate::layout::{self, BLOCK_BYTES, FILE_BYTES_MAX, Inode, REMOVED_BLOCKS_MAX};
+use crate::files::data::{Piece, parts, place_runs};
+use crate::layout::{self, BLOCK_BYTES, FILE_BYTES_MAX, REMOVED_BLOCKS_MAX};
 use crate::operation::{Allocation, COPY_BYTES_MAX, Operation, RUNS_MAX, WRITE_BYTES_MAX};
-use crate::policy::WARNINGS;
+use crate::policy::{WARNING_NANOS, WARNINGS};
 
-/// How long a warning holds, in nanoseconds.
+use super::held::Held;
+
+/// How long a warning holds, in nanoseconds. Only time counts in which another would have arrived.
 const WARNED_NANOS: u64 = 60_000_000_000;
 /// The most blocks in a generation. Forgetting one early only makes it count as old.
 const GENERATION_MAX: usize = 32 << 10;
@@ -26,101 +28,99 @@ const BLOCK: u64 = BLOCK_BYTES as u64;
 /// A file, and the index of a block.
 type Block = (Ino, u64);
 
-/// How a change gets to the replicas.
-pub(super) enum Way {
-    /// It is logged as it is, or as this operation with the same effect.
-    Logged(Option<Operation>),
-    /// It is ordered by itself.
-    Ordered,
+/// How a change is logged.
+#[derive(Default)]
+pub(super) struct Way {
+    /// An operation with the same effect, to send in its place.
+    pub(super) widened: Option<Operation>,
+    /// The blocks that it writes, if their age matters.
+    pub(super) written: Vec<Block>,
 }
 
 /// What a mount knows of the age of blocks.
 #[derive(Debug, Default)]
 pub(crate) struct Ages {
-    /// Until when each of the [`WARNINGS`] holds.
-    warned: [Mono; WARNINGS.len()],
+    /// What each of the [`WARNINGS`] has left of [`WARNED_NANOS`].
+    warned: [u64; WARNINGS.len()],
+    /// When the last log was confirmed, if the mount has held a delegation ever since.
+    confirmed: Option<Mono>,
     /// Two generations of the blocks that this mount wrote, each with its beginning. The newer one
     /// is first.
     written: [(Mono, BTreeSet<Block>); 2],
 }
 
 impl Ages {
-    pub(crate) fn nudged(&mut self, now: Mono, about: &[u8]) {
+    pub(crate) fn nudged(&mut self, about: &[u8]) {
         if let Some(kind) = WARNINGS.iter().position(|(warning, _)| *warning == about) {
-            self.warned[kind] = now.after(WARNED_NANOS);
+            self.warned[kind] = WARNED_NANOS;
         }
     }
 
+    /// The replicas have confirmed a log. `holds` says whether the mount still has a delegation.
+    pub(super) fn confirmed(&mut self, now: Mono, holds: bool) {
+        if let Some(last) = mem::replace(&mut self.confirmed, holds.then_some(now)) {
+            // In a longer pause, the mount may have been cut off or asleep.
+            let heard = now.0.saturating_sub(last.0).min(WARNING_NANOS);
+            self.warned = self.warned.map(|left| left.saturating_sub(heard));
+        }
+    }
+
+    /// Changes or delegations are lost, so the replicas may not have the blocks that were written.
+    pub(super) fn forget(&mut self) {
+        *self = Self { warned: self.warned, ..Self::default() };
+    }
+
     /// From this age on a block may be cold, in nanoseconds. `None` if none is.
-    fn limit(&self, now: Mono) -> Option<u64> {
-        self.warned.iter().zip(WARNINGS).find_map(|(until, (_, age))| (now < *until).then_some(age))
+    fn limit(&self) -> Option<u64> {
+        self.warned.iter().zip(WARNINGS).find_map(|(left, (_, age))| (*left > 0).then_some(age))
     }
 
-    /// The blocks that a change of this tree is about to write, if their age matters.
-    pub(super) fn written_by(&self, now: Mono, tree: &Tree, operation: &Operation) -> Vec<Block> {
-        let runs = self.limit(now).and_then(|_| runs_of(tree, operation));
-        let Some((ino, runs)) = runs else { return Vec::new() };
-        parts(&runs).map(|(piece, _)| (ino, piece.index)).collect()
-    }
-
-    /// That change has succeeded.
+    /// A change that writes these blocks has succeeded.
     pub(super) fn note(&mut self, now: Mono, blocks: Vec<Block>) {
-        let ((began, newer), limit) = (&self.written[0], self.limit(now).unwrap_or(0));
+        let ((began, newer), limit) = (&self.written[0], self.limit().unwrap_or(0));
         if began.after(limit / 2) <= now || newer.len() >= GENERATION_MAX {
             self.written[1] = mem::replace(&mut self.written[0], (now, BTreeSet::new()));
         }
         self.written[0].1.extend(blocks);
     }
 
-    /// The way of a change of this tree, which has the blocks that it needs.
-    pub(super) fn way(&self, now: Mono, tree: &Tree, operation: &Operation) -> Way {
-        let Some(limit) = self.limit(now) else { return Way::Logged(None) };
+    /// How to log a change of a delegation that has the blocks which it needs. `None` if it must be
+    /// ordered by itself.
+    pub(super) fn way(&self, now: Mono, held: &Held, operation: &Operation) -> Option<Way> {
+        let Some(limit) = self.limit() else { return Some(Way::default()) };
         let old = |block @ (ino, index): Block| {
             let mut young = self.written.iter().filter(|(began, _)| now < began.after(limit));
             if young.any(|(_, blocks)| blocks.contains(&block)) {
                 return None;
             }
-            let entry = tree.entry(&layout::block_key(inode(tree, ino)?.fork, index));
+            let entry = held.tree().entry(&layout::block_key(held.inode(ino)?.fork, index));
             entry.filter(|entry| entry.len() == BLOCK_BYTES)
         };
-        let Some((ino, runs)) = runs_of(tree, operation) else {
-            let is_cold = read_by(tree, operation).into_iter().any(|block| old(block).is_some());
-            return if is_cold { Way::Ordered } else { Way::Logged(None) };
+        let Some((ino, runs)) = runs_of(held, operation) else {
+            let is_local = read_by(held, operation).into_iter().all(|block| old(block).is_none());
+            return is_local.then(Way::default);
         };
         let edited =
             |piece: Piece| (piece.length < BLOCK_BYTES).then(|| old((ino, piece.index)))?;
-        if parts(&runs).all(|(piece, _)| edited(piece).is_none()) {
-            return Way::Logged(None);
-        }
-        widened(operation, ino, &runs, edited).map_or(Way::Ordered, |it| Way::Logged(Some(it)))
+        let edits_old = parts(&runs).any(|(piece, _)| edited(piece).is_some());
+        let widened = if edits_old { Some(widened(operation, ino, &runs, edited)?) } else { None };
+        Some(Way { widened, written: parts(&runs).map(|(piece, _)| (ino, piece.index)).collect() })
     }
-}
-
-fn inode(tree: &Tree, ino: Ino) -> Option<Inode> {
-    layout::load(tree, &layout::inode_key(ino))
 }
 
 /// Offsets, each with the bytes to write there.
 type Runs<'a> = Vec<(u64, &'a [u8])>;
 
 /// The file and the runs of a write or a write-back.
-fn runs_of<'a>(tree: &Tree, operation: &'a Operation) -> Option<(Ino, Runs<'a>)> {
+fn runs_of<'a>(held: &Held, operation: &'a Operation) -> Option<(Ino, Runs<'a>)> {
     if let Operation::Write { ino, offset, append, ref data } = *operation {
-        let offset = if append { inode(tree, ino)?.size } else { offset.min(FILE_BYTES_MAX) };
+        let offset = if append { held.inode(ino)?.size } else { offset.min(FILE_BYTES_MAX) };
         Some((ino, Vec::from([(offset, &data[..])])))
     } else if let Operation::WriteBack { ino, offset, ref runs, ref data } = *operation {
-        Some((ino, place_runs(offset, runs, data, inode(tree, ino)?.size)?))
+        Some((ino, place_runs(offset, runs, data, held.inode(ino)?.size)?))
     } else {
         None
     }
-}
-
-/// Splits runs at block boundaries.
-fn parts<'a>(runs: &Runs<'a>) -> impl Iterator<Item = (Piece, &'a [u8])> {
-    runs.iter().flat_map(|&(offset, mut data)| {
-        let all = pieces(offset, data.len());
-        all.map_while(move |piece| Some((piece, data.split_off(..piece.length)?)))
-    })
 }
 
 /// The same write or write-back, with all bytes of the blocks that `edited` gives. `None` if that
@@ -158,7 +158,7 @@ fn widened<'a>(
 }
 
 /// The blocks that the replicas may read for another change in a log.
-fn read_by(tree: &Tree, operation: &Operation) -> Vec<Block> {
+fn read_by(held: &Held, operation: &Operation) -> Vec<Block> {
     // With a length of 0, that is the block which the offset splits, if any.
     let span = |ino, offset: u64, length: u64| {
         let end = offset.saturating_add(length).div_ceil(BLOCK);
@@ -172,12 +172,15 @@ fn read_by(tree: &Tree, operation: &Operation) -> Vec<Block> {
     {
         span(ino, offset, 0).chain(span(ino, offset.saturating_add(length), 0)).collect()
     } else if let Operation::Setattr { ino, set, .. } = *operation
-        && let Some((size, inode)) = set.size.zip(inode(tree, ino))
+        && let Some((size, inode)) = set.size.zip(held.inode(ino))
     {
         // If many blocks go and few stay, these move to a new fork.
-        let few = REMOVED_BLOCKS_MAX as u64 * BLOCK;
-        let moved = if inode.size.saturating_sub(size) > few { size.min(few) } else { 0 };
-        span(ino, size, 0).chain(span(ino, 0, moved)).collect()
+        let may_move = inode.size.saturating_sub(size) > REMOVED_BLOCKS_MAX as u64 * BLOCK;
+        let [start, end] = [0, size.div_ceil(BLOCK)].map(|at| layout::block_key(inode.fork, at));
+        let moved =
+            held.tree().range(&start, &end).take(REMOVED_BLOCKS_MAX).take_while(|_| may_move);
+        let moved = moved.filter_map(|(key, _)| Some((ino, layout::split_two(key)?.1)));
+        span(ino, size, 0).chain(moved).collect()
     } else if let Operation::Read { ino, offset, .. } = *operation {
         span(ino, offset, 1).collect()
     } else {

@@ -243,7 +243,7 @@ impl Held {
         self.is_incomplete = false;
     }
 
-    fn inode(&self, ino: Ino) -> Option<Inode> {
+    pub(super) fn inode(&self, ino: Ino) -> Option<Inode> {
         layout::load(&self.tree, &layout::inode_key(ino))
     }
 

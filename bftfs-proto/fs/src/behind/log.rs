@@ -56,8 +56,11 @@ pub(super) struct Entry {
     /// The last number of its delegation.
     pub(super) last: Ino,
     pub(super) time: Wall,
+    /// As the program made it.
     pub(super) call: Call,
-    /// The length of its encoding.
+    /// What is sent in its place (`cold.rs`).
+    pub(super) widened: Option<Call>,
+    /// The length of what is sent.
     pub(super) bytes: usize,
     /// What it took of the budget.
     pub(super) charge: u64,
@@ -238,7 +241,8 @@ impl Log {
             (Call { credentials: Credentials::default(), operation }, self.entries.range(part));
         let length = log.encoded_len() + part.clone().map(|entry| entry.bytes).sum::<usize>();
         let head = log.encode_after(Vec::with_capacity(length));
-        part.fold(head, |bytes, entry| entry.call.encode_after(bytes)).into()
+        let calls = part.map(|entry| entry.widened.as_ref().unwrap_or(&entry.call));
+        calls.fold(head, |bytes, call| call.encode_after(bytes)).into()
     }
 
     /// The next changes that the replicas execute at once: their times and lengths.

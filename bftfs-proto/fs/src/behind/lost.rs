@@ -122,6 +122,7 @@ impl WriteBehind {
     /// The first `among` changes in the log are lost, or may be. Changes that wait in a delegation
     /// with such a loss fail: they were made for files as they are no longer.
     pub(super) fn note_losses(&mut self, among: usize) {
+        self.ages.forget();
         let mut ranges = Vec::new();
         for (last, held) in &self.held {
             let own = durable_entries(&self.log, *last, among);

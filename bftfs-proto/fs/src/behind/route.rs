@@ -173,11 +173,10 @@ impl WriteBehind {
     /// Executes a change and logs it, once there is room for it. One that is too large for the link
     /// is answered when the replicas have it.
     fn change(&mut self, last: Ino, submission: Submission, mut call: Call) -> Option<Outcome> {
-        let tree = self.held.get(&last)?.tree();
-        let Way::Logged(widened) = self.ages.way(self.now, tree, &call.operation) else {
+        let way = self.ages.way(self.now, self.held.get(&last)?, &call.operation);
+        let Some(Way { widened, written }) = way else {
             return self.leave_to_replicas(last, submission);
         };
-        let written = self.ages.written_by(self.now, tree, &call.operation);
         let widened =
             widened.map(|operation| Call { credentials: call.credentials.clone(), operation });
         let bytes = widened.as_ref().map_or(submission.bytes, Call::encoded_len);
@@ -215,10 +214,20 @@ impl WriteBehind {
         }
         let Submission { ticket, call, since, .. } = submission;
         let rewritten = self.log.rewrites.count(&call.operation, &outcome);
-        let call = widened.unwrap_or(call);
         self.ages.note(self.now, written);
-        let entry =
-            Entry { last, time, call, bytes, charge, steps, rewritten, changed, made, is_durable };
+        let entry = Entry {
+            last,
+            time,
+            call,
+            widened,
+            bytes,
+            charge,
+            steps,
+            rewritten,
+            changed,
+            made,
+            is_durable,
+        };
         self.custodies.new_names.note(&entry, &self.log);
         held.until = self.log.push(entry, self.now);
         held.changes += 1;

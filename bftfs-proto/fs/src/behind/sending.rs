@@ -96,6 +96,7 @@ impl WriteBehind {
         if executed >= sent.end {
             sent.returned.iter().for_each(|top| self.on_returned(*top, known));
         }
+        self.ages.confirmed(self.now, !self.held.is_empty());
         self.drop_blocks();
         let blocked = core::mem::take(&mut self.blocked);
         blocked.into_iter().for_each(|submission| self.again(submission, known));

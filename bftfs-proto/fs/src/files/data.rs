@@ -48,6 +48,15 @@ pub(crate) fn pieces(mut offset: u64, mut length: usize) -> impl Iterator<Item =
     })
 }
 
+/// Splits runs at block boundaries.
+pub(crate) fn parts<'a>(runs: &[(u64, &'a [u8])]) -> impl Iterator<Item = (Piece, &'a [u8])> {
+    runs.iter().flat_map(|&(offset, mut data)| {
+        pieces(offset, data.len()).map(move |piece| {
+            (piece, data.split_off(..piece.length).expect("the pieces add up to the run"))
+        })
+    })
+}
+
 /// The offset and data of each run, cut off at `end`. `None` if the runs do not account for all of
 /// `data`, or exceed the largest offset.
 pub(crate) fn place_runs<'a>(
@@ -179,12 +188,7 @@ impl Writer<'_> {
 
     /// Writes sorted runs, which are parts of `all`, with one edit for each block.
     fn put(&mut self, fork: u64, all: &Bytes, runs: &[(u64, &[u8])]) {
-        let parts = runs.iter().flat_map(|&(offset, mut data)| {
-            pieces(offset, data.len()).map(move |piece| {
-                (piece, data.split_off(..piece.length).expect("the pieces add up to the run"))
-            })
-        });
-        for parts in parts.collect::<Vec<_>>().chunk_by(|(a, _), (b, _)| a.index == b.index) {
+        for parts in parts(runs).collect::<Vec<_>>().chunk_by(|(a, _), (b, _)| a.index == b.index) {
             let (first, data) = parts[0];
             let key = layout::block_key(fork, first.index);
             if data.len() == BLOCK_BYTES {

@@ -72,8 +72,34 @@ fn only_full_blocks_are_logged_whole_and_only_while_the_replicas_warn() {
     assert_eq!(holder.edits(5), Some(0));
     holder.warn(SOON);
     assert_eq!([5, 2 * BLOCK - 1, 4 * BLOCK].map(|at| holder.edits(at)), [1, 2, 0].map(Some));
-    holder.rig.pass(61 * SECOND);
-    assert_eq!(holder.edits(3 * BLOCK), Some(0));
+    for (seconds, index, sent) in [(58, 3, 1), (4, 2, 0)] {
+        for _ in 0..seconds {
+            holder.rig.pass(SECOND);
+            holder.edits(4 * BLOCK);
+        }
+        assert_eq!(holder.edits(index * BLOCK), Some(sent));
+    }
+}
+
+#[test]
+fn a_warning_outlasts_pauses_and_times_without_a_delegation() {
+    let mut holder = Holder::of(BLOCK);
+    holder.warn(SOON);
+    holder.rig.pass(100 * SECOND);
+    assert_eq!(holder.edits(5), Some(1));
+    for number in 0..40 {
+        holder.read(1);
+        assert!(!holder.rig.hosts[0].client.owns(holder.file.ino));
+        holder.rig.pass(2 * SECOND);
+        let name = number.to_string().into();
+        let mkdir = Operation::Mkdir { parent: ROOT, name, mode: 0o755 };
+        let top = attributes(holder.rig.call(0, plain(mkdir))).ino;
+        holder.file = holder.rig.create(0, top, "file");
+        holder.logs(holder.fill(0, 1)).expect("a new directory is delegated");
+    }
+    holder.logs(holder.fill(0, BLOCK));
+    holder.rig.pass(4 * SECOND);
+    assert_eq!(holder.edits(5), Some(1));
 }
 
 #[test]
@@ -130,6 +156,39 @@ fn so_does_a_truncation_that_moves_old_blocks() {
     holder.logs(holder.fill(300 * BLOCK, 1));
     holder.warn(SOON);
     assert_eq!(holder.logs(truncate(holder.file.ino, BLOCK)), None);
+}
+
+#[test]
+fn a_rescue_lists_the_write_that_the_program_made() {
+    let mut holder = Holder::of(BLOCK);
+    holder.warn(LATE);
+    holder.rig.hold(kind!(Log));
+    let edit = write(holder.file.ino, 5, "ab");
+    holder.rig.call(0, plain(edit.clone())).unwrap();
+    holder.rig.lose_session(0);
+    let changes = holder.rig.rescues[0].changes().map(|(_, call)| call.operation);
+    assert_eq!(changes.collect::<Vec<_>>(), [edit]);
+}
+
+#[test]
+fn a_block_is_not_young_because_of_a_write_that_was_lost() {
+    let mut holder = Holder::of(BLOCK);
+    let other = holder.rig.create(0, holder.top, "other");
+    holder.rig.call(0, other.sync()).unwrap();
+    holder.warn(LATE);
+    holder.rig.hold(kind!(Log));
+    holder.rig.call(0, plain(write(holder.file.ino, 5, "ab"))).unwrap();
+    holder.rig.reclaim(holder.top);
+    holder.rig.pass(SECOND);
+    holder.rig.resume();
+    assert_eq!(holder.rig.hosts[0].client.status().lost, 1);
+    holder.rig.call(0, holder.file.sync()).unwrap_err();
+    // The mount gets the directory again.
+    holder.rig.pass(10 * SECOND);
+    for _ in 0..20 {
+        holder.rig.call(0, plain(write(other.ino, 0, "x"))).unwrap();
+    }
+    assert_eq!(holder.edits(5), Some(1));
 }
 
 #[test]

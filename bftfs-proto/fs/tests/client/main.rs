@@ -4,6 +4,7 @@ mod appends;
 mod atime;
 mod closes;
 mod cold;
+mod cold_warnings;
 mod compression;
 mod custody;
 mod custody_overlaps;

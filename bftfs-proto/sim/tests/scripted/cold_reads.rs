@@ -114,26 +114,6 @@ fn with_holder(delegations: usize, cold: usize) -> (Net, Vec<[Ino; 2]>) {
 }
 
 #[test]
-fn no_call_of_a_holder_stops_others_while_buckets_are_down_or_have_lost_its_file() {
-    for is_lost in [false, true] {
-        let (mut net, files) = with_holder(10, 4);
-        if is_lost {
-            lose_on(&net, 0..4);
-        }
-        set_buckets(&mut net, is_lost);
-        for (kind, [ino, target]) in files.into_iter().enumerate() {
-            let operation = uses_of(ino, target).swap_remove(kind);
-            let writes = matches!(operation, Operation::Write { .. } | Operation::WriteBack { .. });
-            let ticket = net.begin_plain(1, operation);
-            net.run(SECOND);
-            is_served_within(&mut net, 0, How::Ordered, 100 * MILLI);
-            assert!(!writes || net.outcomes[&ticket].is_ok(), "{kind}");
-        }
-        assert_eq!(net.users[1].lost, 0);
-    }
-}
-
-#[test]
 fn one_replica_cannot_make_a_holder_send_whole_blocks() {
     for cold in [1, 2] {
         let (mut net, files) = with_holder(1, cold);
@@ -143,5 +123,30 @@ fn one_replica_cannot_make_a_holder_send_whole_blocks() {
         let sent = net.sent.iter().filter(|packet| packet.from == Mount(1));
         let largest = sent.map(|packet| packet.message.encode().len()).max().unwrap();
         assert_eq!(largest > BLOCK as usize, cold == 2, "{cold}");
+    }
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn no_call_of_a_holder_stops_others_while_buckets_are_down_or_have_lost_its_file() {
+        for is_lost in [false, true] {
+            let (mut net, files) = with_holder(10, 4);
+            if is_lost {
+                lose_on(&net, 0..4);
+            }
+            set_buckets(&mut net, is_lost);
+            for (kind, [ino, target]) in files.into_iter().enumerate() {
+                let operation = uses_of(ino, target).swap_remove(kind);
+                let writes =
+                    matches!(operation, Operation::Write { .. } | Operation::WriteBack { .. });
+                let ticket = net.begin_plain(1, operation);
+                net.run(SECOND);
+                is_served_within(&mut net, 0, How::Ordered, 100 * MILLI);
+                assert!(!writes || net.outcomes[&ticket].is_ok(), "{kind}");
+            }
+            assert_eq!(net.users[1].lost, 0);
+        }
     }
 }
