@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 /// Stable checkpoints whose certificates are kept. The store is a few behind the last one.
 const RECENT_MAX: usize = 64;
 /// After a checkpoint that followed a read of contents, no other is sought for that reason for so
-/// many nanoseconds. A cluster that reaches them more often by itself pays nothing.
+/// many nanoseconds.
 const READS_PAUSE_NANOS: u64 = 60_000_000_000;
 
 /// The requests for a checkpoint since the replica started.
