@@ -62,7 +62,7 @@ impl Holder {
 }
 
 fn fill(ino: Ino, offset: u64, length: u64) -> Operation {
-    let mut data = vec![0; length as usize];
+    let mut data = vec![0; length.try_into().unwrap()];
     Rng::with_seed(offset ^ length << 32).fill(&mut data);
     Operation::Write { ino, offset, append: false, data: data.into() }
 }
@@ -74,7 +74,12 @@ fn any_change(rng: &mut Rng, [file, other]: [File; 2], blocks: u64, kinds: u8) -
     let (ino, touch) = (file.ino, Touch::Never);
     match rng.u8(..kinds) {
         0..3 => fill(ino, offset, length),
-        3 => Operation::Write { ino, offset, append: true, data: vec![9; length as usize].into() },
+        3 => Operation::Write {
+            ino,
+            offset,
+            append: true,
+            data: vec![9; length.try_into().unwrap()].into(),
+        },
         4..7 => {
             let mut size = || [0, 1, 700, 1 << 15, 40_000][rng.usize(..5)];
             let runs: Vec<(u32, u32)> = (0..4).map(|_| (size(), size())).collect();

@@ -22,7 +22,7 @@ fn with_holder() -> Net {
 
 /// No two blocks have the same contents.
 fn write(ino: Ino, offset: u64, length: u64) -> Operation {
-    let mut data = vec![0; length as usize];
+    let mut data = vec![0; length.try_into().unwrap()];
     Rng::with_seed(ino.0 ^ offset << 20 ^ length << 40).fill(&mut data);
     Operation::Write { ino, offset, append: false, data: data.into() }
 }
@@ -39,7 +39,11 @@ fn delegate(net: &mut Net, name: &str, parts: &[(u64, u64)]) -> [Ino; 2] {
     for &(offset, length) in parts {
         let (ino, touch) = (file.ino, Touch::Never);
         net.plain(HOLDER, write(ino, offset, length)).unwrap();
-        net.plain(HOLDER, Operation::Read { ino, offset, length: length as u32, touch }).unwrap();
+        net.plain(
+            HOLDER,
+            Operation::Read { ino, offset, length: length.try_into().unwrap(), touch },
+        )
+        .unwrap();
     }
     net.fsync(file).unwrap();
     [file.ino, other.ino]
@@ -114,12 +118,12 @@ mod long {
         match rng.u8(..10) {
             0..4 => write(ino, offset, short),
             4 | 5 => {
-                let runs = vec![(0, 1), (length as u32, 2), (5, 1)];
+                let runs = vec![(0, 1), (length.try_into().unwrap(), 2), (5, 1)];
                 Operation::WriteBack { ino, offset, runs, data: "abcd".into() }
             }
             6 => truncate(ino, offset),
             7 => Operation::Allocate { ino, offset, length, how: Allocation::Punch },
-            8 => Operation::Read { ino, offset, length: length as u32, touch },
+            8 => Operation::Read { ino, offset, length: length.try_into().unwrap(), touch },
             _ => {
                 let target = [ino, other][rng.usize(..2)];
                 Operation::Copy { ino, offset, target, target_offset, length: short, touch }
