@@ -127,14 +127,10 @@ impl BucketCalls for Bucket {
     fn get(&self, name: &str, range: Range<u64>) -> Result<Bytes, BucketError> {
         let asked = range.end.saturating_sub(range.start);
         self.call("read", name, asked, |backend, name| async move {
-            let bytes = match &*backend {
-                _ if asked == 0 => Bytes::new(),
-                Backend::Directory(directory) => directory.get(&name, range).await?,
-                Backend::S3(s3) => s3.get(&name, range).await?,
-            };
-            match bytes.len() as u64 {
-                got if got == asked => Ok(bytes),
-                got => Err(BucketError::Broken(format!("{got} of {asked} bytes arrived"))),
+            match &*backend {
+                _ if asked == 0 => Ok(Bytes::new()),
+                Backend::Directory(directory) => directory.get(&name, range).await,
+                Backend::S3(s3) => Ok(s3.get(&name, range).await?),
             }
         })
     }

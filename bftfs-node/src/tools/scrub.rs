@@ -1,7 +1,7 @@
 //! `bftfs-node scrub`: has a running replica check its store, and tidy its bucket.
 
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
 use bftfs_ops::{OperatorCommand, ask};
@@ -22,6 +22,7 @@ pub(crate) fn scrub(socket: &Path, removes_unknown: bool) -> anyhow::Result<bool
     }
     let before = Scrubbed::parse(&ask(socket, OperatorCommand::Scrub)?)?;
     let bar = progress_bar("scrubbing");
+    let (began, mut has_warned) = (Instant::now(), false);
     let after = loop {
         std::thread::sleep(POLL);
         let now = Scrubbed::parse(&ask(socket, OperatorCommand::Status)?)?;
@@ -29,6 +30,17 @@ pub(crate) fn scrub(socket: &Path, removes_unknown: bool) -> anyhow::Result<bool
         bar.set_position(now.scrub.done_bytes.min(now.scrub.total_bytes));
         if now.scrub.finished > before.scrub.requested {
             break now;
+        }
+        // The figure may still be that of an earlier pass.
+        let waited = now.scrub.waited_secs.min(began.elapsed().as_secs());
+        let why = now.cold.and_then(|cold| cold.problem).unwrap_or_default();
+        let why = why.replace(char::is_control, " ");
+        ensure!(
+            waited < PATIENCE_SECS,
+            "the cold packs cannot be checked: {why}. Try again when the bucket serves them"
+        );
+        if waited >= QUIET_SECS && !std::mem::replace(&mut has_warned, true) {
+            bar.suspend(|| eprintln!("waiting up to five minutes for the bucket: {why}"));
         }
     };
     bar.finish_and_clear();
@@ -83,6 +95,9 @@ fn ask_of_bucket(socket: &Path, command: OperatorCommand) -> anyhow::Result<Cold
 
 /// Interval at which the progress of scrubbing is read.
 const POLL: Duration = Duration::from_millis(200);
+/// For how long a bucket may fail before that is said, and before the command gives up.
+const QUIET_SECS: u64 = 20;
+const PATIENCE_SECS: u64 = 300;
 
 /// The store's part of a replica's status.
 #[derive(Deserialize)]

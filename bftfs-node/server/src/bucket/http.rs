@@ -87,7 +87,8 @@ impl Http {
         most: usize,
         mut body: HttpResponseBody,
     ) -> Result<Vec<u8>, HttpError> {
-        let mut bytes = Vec::with_capacity(most);
+        // Messages are mostly empty, and a part of an object has its full length.
+        let mut bytes = Vec::with_capacity(if most > MESSAGE_BYTES_MAX { most } else { 0 });
         while bytes.len() <= most
             && let Some(frame) = self.promptly(body.frame()).await?
         {

@@ -60,7 +60,8 @@ pub(super) fn process(report: &StatusReport, metrics: &mut Metrics) {
     }
     let damaged = number(store.damaged as u64);
     metrics.gauge("store_damaged_blocks", "Blocks that await repair", &[], damaged);
-    metrics.count("store_repaired_blocks", "Blocks that were repaired", &[], store.repaired);
+    let repaired = store.repaired + store.regained;
+    metrics.count("store_repaired_blocks", "Blocks that were repaired", &[], repaired);
     let help = "Size of the blocks that were read from packs, except for scrubbing and cleaning";
     metrics.count("store_read_bytes", help, &[], report.store_read_bytes);
     let cold = report.store.cold.clone().unwrap_or_default();

@@ -39,6 +39,8 @@ pub struct StoreContents {
     pub refused: usize,
     /// Damaged blocks that were repaired since the start.
     pub repaired: u64,
+    /// Refused blocks that were fetched, or could be read again, since the start.
+    pub regained: u64,
     /// Bytes moved out of mostly dead packs since the start.
     pub moved_bytes: u64,
 }
@@ -93,6 +95,7 @@ impl StoreBlocks {
             damaged: index.damaged.digests().len(),
             refused: index.damaged.refused(),
             repaired: index.damaged.repaired(),
+            regained: index.damaged.regained(),
             moved_bytes: self.0.moved_bytes.load(Ordering::Relaxed),
         }
     }

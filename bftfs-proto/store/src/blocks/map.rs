@@ -252,19 +252,11 @@ impl BlockMap {
         }
     }
 
-    /// Requests the repair of a damaged block, unless that has already been done.
-    pub(crate) fn mark_damaged(&self, digest: Digest, what: &str) {
-        self.mark(digest, what, false);
-    }
-
-    /// The same for a block whose read has failed, which may be a refusal.
+    /// Requests the repair of a block that is damaged or refused, unless that is already done.
     pub(crate) fn mark_unread(&self, digest: Digest, error: &io::Error) {
-        self.mark(digest, &error.to_string(), is_refused(error));
-    }
-
-    fn mark(&self, digest: Digest, what: &str, is_refused: bool) {
+        let what = error.to_string();
         let damaged = &mut self.index().damaged;
-        if damaged.insert(digest, is_refused.then_some(what)) && !self.options.read_only {
+        if damaged.insert(digest, is_refused(error).then_some(&what)) && !self.options.read_only {
             if damaged.digests().len() <= LOGGED_MAX {
                 let cure =
                     self.options.others.then_some("; it will be fetched from another replica");
@@ -275,7 +267,7 @@ impl BlockMap {
     }
 
     pub(crate) fn mark_lost(&self, digest: Digest) {
-        self.mark_damaged(digest, &format!("block {digest} is lost"));
+        self.mark_unread(digest, &io::Error::other(format!("block {digest} is lost")));
     }
 
     pub(super) fn request_repair(&self, digest: Digest) {

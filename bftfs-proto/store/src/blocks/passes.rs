@@ -28,6 +28,9 @@ pub struct ScrubReport {
     /// Those of `damaged` that may be intact: the bucket has refused them.
     #[serde(default)]
     pub refused: u64,
+    /// For how many seconds the pass has tried in vain to read from the bucket.
+    #[serde(default)]
+    pub waited_secs: u64,
 }
 
 impl ScrubReport {
@@ -39,6 +42,7 @@ impl ScrubReport {
             total_bytes: self.total_bytes + cold.total_bytes,
             damaged: self.damaged + cold.damaged,
             refused: cold.refused,
+            waited_secs: cold.waited_secs,
             finished: self.finished.min(cold.finished),
             ..self
         }
@@ -73,6 +77,10 @@ impl Passes {
         report.done_bytes += bytes;
         report.damaged += u64::from(verdict.is_some());
         report.refused += u64::from(verdict == Some(Verdict::Refused));
+    }
+
+    pub(crate) fn note_wait(&self, secs: u64) {
+        self.report.lock().waited_secs = secs;
     }
 
     pub(crate) fn finish(&self, request: u64) {

@@ -2,8 +2,9 @@
 //!
 //! Servers report rot as they report an outage: with a status of 500, or an answer that breaks off.
 //! So a read that has failed is repeated in rounds. Its object is *bad* if it fails in many rounds
-//! in a row, while the bucket answers another request in each. It is *damaged* only if those
-//! failures were all of these two kinds. Otherwise it is *refused*, and may be intact.
+//! in a row, while the bucket answers another request in each. It is *damaged* only if the last
+//! of those rounds all failed in these two ways. Otherwise it is *refused*, and may be intact. A
+//! replica goes on with the rounds, so the verdict can change, and ends when the read succeeds.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -34,7 +35,7 @@ struct FailedRead {
     range: Range<u64>,
     last: BucketError,
     rounds: u32,
-    /// How many of the last answers in a row were broken.
+    /// How many of the last rounds in a row were broken.
     broken: u32,
 }
 
@@ -51,7 +52,8 @@ pub(super) struct FailedReads {
     /// A single replica finds no object bad. It has nobody to fetch from, and a call that failed
     /// for an outage would succeed when its batch is replayed.
     is_alone: bool,
-    /// A tool takes a firm refusal at its word. It may meet thousands, one after the other.
+    /// A tool takes a firm refusal at its word, and judges each object once. It may meet thousands,
+    /// one after the other.
     is_of_tool: bool,
     next_round: Mono,
 }
@@ -70,23 +72,24 @@ impl FailedReads {
         &self.bad
     }
 
-    /// Why the object of this pack would be bad, if the replica were not alone.
+    /// What the last rounds say of the object of this pack, also for a single replica.
     pub(super) fn keeps_failing(&self, id: u32) -> Option<Verdict> {
         let found = self.reads.iter().find(|(name, read)| name.id == id && read.rounds >= ROUNDS);
         found.map(|(_, read)| read.verdict())
     }
 
     pub(super) fn note_failure(&mut self, name: ObjectName, range: Range<u64>, last: BucketError) {
+        if self.is_of_tool && self.bad.contains_key(&name) {
+            return;
+        }
         if self.reads.len() == READS_MAX && !self.reads.contains_key(&name) {
-            // Those of a single replica would stay for ever.
+            // These may stay for ever.
             let judged = self.reads.iter().filter(|(_, read)| read.rounds >= ROUNDS);
             if let Some((&oldest, _)) = judged.max_by_key(|(_, read)| read.rounds) {
                 self.reads.remove(&oldest);
             }
         }
-        let is_broken = matches!(last, BucketError::Broken(_));
         if let Some(read) = self.reads.get_mut(&name) {
-            read.broken = if is_broken { read.broken.saturating_add(1) } else { 0 };
             read.last = last;
         } else if self.reads.len() < READS_MAX {
             self.reads.insert(name, FailedRead { range, last, rounds: 0, broken: 0 });
@@ -97,7 +100,7 @@ impl FailedReads {
     pub(super) fn note_answer(&mut self, name: ObjectName, range: &Range<u64>) {
         let covers = |it: &FailedRead| range.start <= it.range.start && it.range.end <= range.end;
         if self.reads.get(&name).is_some_and(covers) {
-            self.reads.remove(&name);
+            self.forget(name);
         }
     }
 
@@ -110,25 +113,29 @@ impl FailedReads {
         self.reads.iter().map(|(name, read)| (*name, read.range.clone())).collect()
     }
 
-    /// A read has failed again while the bucket answers. Returns true if its object is bad now.
+    /// A read has failed again while the bucket answers. Returns true for a new verdict.
     pub(super) fn blame_object(&mut self, name: ObjectName) -> bool {
         let Some(read) = self.reads.get_mut(&name) else { return false };
         read.rounds += 1;
+        read.broken = if matches!(read.last, BucketError::Broken(_)) { read.broken + 1 } else { 0 };
         let is_firm = self.is_of_tool && matches!(read.last, BucketError::Refused(_));
-        let is_bad = is_firm || read.rounds >= ROUNDS && !self.is_alone;
-        if is_bad {
-            self.bad.insert(name, read.verdict());
+        if !is_firm && (read.rounds < ROUNDS || self.is_alone) {
+            return false;
+        }
+        let verdict = read.verdict();
+        let is_new = self.bad.insert(name, verdict) != Some(verdict) || read.rounds == ROUNDS;
+        if self.is_of_tool {
             self.reads.remove(&name);
         }
-        is_bad
+        is_new
     }
 
     /// The bucket does not answer, so the failures so far say nothing about objects.
     pub(super) fn blame_bucket(&mut self) {
-        self.reads.values_mut().for_each(|read| read.rounds = 0);
+        self.reads.values_mut().for_each(|read| (read.rounds, read.broken) = (0, 0));
     }
 
-    /// The object was replaced or given up.
+    /// The object was read, replaced or given up.
     pub(super) fn forget(&mut self, name: ObjectName) {
         self.reads.remove(&name);
         self.bad.remove(&name);

@@ -298,21 +298,33 @@ impl ColdStore {
     /// What a bad object does not give while the bucket answers is lost or refused (C5).
     fn get_once(&self, name: ObjectName, range: Range<u64>) -> Result<Bytes, BucketError> {
         let verdict = self.failures.lock().bad().get(&name).copied();
-        // The outer error may be the bucket's, and the inner one is the object's.
+        let got = self.ask(name, range, verdict.is_some()).map_err(BucketError::unavailable)?;
+        got.map_err(|error| match error {
+            BucketError::Lost(_) => error,
+            BucketError::Broken(why) if verdict == Some(Verdict::Damaged) => BucketError::Lost(why),
+            _ => BucketError::Refused(error.to_string()),
+        })
+    }
+
+    /// Reads once, and notes the result. The outer error may be the bucket's, and the inner one is
+    /// the object's.
+    fn ask(
+        &self,
+        name: ObjectName,
+        range: Range<u64>,
+        is_bad: bool,
+    ) -> Result<Result<Bytes, BucketError>, BucketError> {
         let get = || match self.bucket.objects.get(&self.key(name), range.clone()) {
             got @ (Ok(_) | Err(BucketError::Lost(_))) => Ok(got),
-            Err(error) if verdict.is_none() || !self.answers() => Err(error),
-            Err(BucketError::Broken(why)) if verdict == Some(Verdict::Damaged) => {
-                Ok(Err(BucketError::Lost(why)))
-            }
-            Err(error) => Ok(Err(BucketError::Refused(error.to_string()))),
+            Err(error) if is_bad && self.answers() => Ok(Err(error)),
+            Err(error) => Err(error),
         };
         let got = self.health.watch(BucketCall::Get, range.end - range.start, get);
         self.with_failures(|failures| match &got {
-            Ok(_) => failures.note_answer(name, &range),
-            Err(error) => failures.note_failure(name, range, error.clone()),
+            Ok(Ok(_) | Err(BucketError::Lost(_))) => failures.note_answer(name, &range),
+            Ok(Err(error)) | Err(error) => failures.note_failure(name, range, error.clone()),
         });
-        got.map_err(BucketError::unavailable)?
+        got
     }
 
     /// Asks for a name that no object has, so that no damage can affect the answer.
@@ -324,13 +336,12 @@ impl ColdStore {
     /// Repeats the reads that have failed, if a round is due.
     pub(crate) fn reread(&self, now: Mono) {
         for (name, range) in self.with_failures(|failures| failures.begin_round(now)) {
-            let is_bad = match self.get_once(name, range) {
-                Ok(_) => false,
-                Err(BucketError::Lost(_) | BucketError::Refused(_)) => true,
+            let is_news = match self.ask(name, range, false) {
+                Ok(got) => got.is_err(),
                 Err(_) if self.answers() => self.with_failures(|it| it.blame_object(name)),
                 Err(_) => return self.with_failures(FailedReads::blame_bucket),
             };
-            if is_bad {
+            if is_news {
                 self.suspect(name.id);
             }
         }
@@ -341,7 +352,18 @@ impl ColdStore {
         self.failures.lock().bad().keys().map(|name| name.id).collect()
     }
 
-    /// The same for a single replica, whose reads go on waiting for such a pack.
+    /// A read that was under way may have failed after its pack was given up. One that `is_gone`
+    /// from the index keeps its list, and its verdict, while a backup reads it.
+    pub(crate) fn forget_bad(&self, is_gone: impl Fn(u32) -> bool) {
+        let bad = Vec::from_iter(self.failures.lock().bad().keys().copied());
+        for name in bad.into_iter().filter(|name| is_gone(name.id)) {
+            if matches!(self.lists.exists(&name.file(LISTED)), Ok(false)) {
+                self.with_failures(|failures| failures.forget(name));
+            }
+        }
+    }
+
+    /// The verdict of the last rounds. The reads of a single replica go on waiting despite it.
     pub(crate) fn keeps_failing(&self, id: u32) -> Option<Verdict> {
         self.failures.lock().keeps_failing(id)
     }

@@ -25,6 +25,8 @@ pub(crate) struct DamagedBlocks {
     has_overflowed: bool,
     /// The number of damaged blocks that have an intact copy again.
     repaired: u64,
+    /// The same for refused blocks.
+    regained: u64,
 }
 
 impl DamagedBlocks {
@@ -51,6 +53,14 @@ impl DamagedBlocks {
 
     pub(crate) fn repaired(&self) -> u64 {
         self.repaired
+    }
+
+    pub(crate) fn regained(&self) -> u64 {
+        self.regained
+    }
+
+    pub(crate) fn is_refused(&self, digest: &Digest) -> bool {
+        self.refused.contains(digest)
     }
 
     pub(crate) fn refused(&self) -> usize {
@@ -100,7 +110,8 @@ impl DamagedBlocks {
 
     /// The block has an intact copy.
     pub(crate) fn mend(&mut self, digest: &Digest) {
-        let was_refused = self.refused.contains(digest);
+        let was_refused = self.is_refused(digest);
+        self.regained += u64::from(was_refused);
         self.repaired += u64::from(self.remove(digest) && !was_refused);
     }
 

@@ -97,7 +97,7 @@ fn find_damages(
         return Ok(damages);
     };
     let (store, _) = Store::open_read_only(site, seal, options, lock)?;
-    let headers = check_packs(&store.shared, &newest, &mut damages);
+    let headers = check_packs(&store.shared, &newest, &mut damages)?;
     let lost = check_blocks(&store.shared, &mut damages, progress);
     let lost = lost.map_err(DataError::io("check", dir))?;
     // Otherwise they are of blocks that no checkpoint needs.
@@ -126,7 +126,11 @@ fn reason(error: DataError) -> Result<String, DataError> {
 }
 
 /// Returns the damaged headers, each of a block that may be needed.
-fn check_packs(shared: &Shared, superblock: &Superblock, damages: &mut Vec<Damage>) -> Vec<Damage> {
+fn check_packs(
+    shared: &Shared,
+    superblock: &Superblock,
+    damages: &mut Vec<Damage>,
+) -> Result<Vec<Damage>, DataError> {
     let (disk, mut headers) = (&shared.disk, Vec::new());
     let last = superblock.packs.last().map(|(id, _)| *id);
     for &(id, len) in &superblock.packs {
@@ -148,12 +152,17 @@ fn check_packs(shared: &Shared, superblock: &Superblock, damages: &mut Vec<Damag
         }
         // A crash can leave a list that belongs to other contents of a pack that was being filled.
         let was_filled = Some(id) == last || file.size().is_ok_and(|actual| actual > len);
-        if !listed && disk.exists(&pack::list_name(id)).unwrap_or(false) && !was_filled {
+        if !listed
+            && disk.exists(&pack::list_name(id)).unwrap_or(true)
+            && !was_filled
+            && let Err(error) = pack::read_list(disk, &pack::list_name(id), len, &shared.seal)
+        {
+            reason(error)?;
             let what = "the list of a pack is damaged".to_owned();
             damages.push(Damage::new(&list, None, what, NOTHING));
         }
     }
-    headers
+    Ok(headers)
 }
 
 /// Returns the lost blocks.

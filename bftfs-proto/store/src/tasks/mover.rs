@@ -107,7 +107,7 @@ impl Mover {
             if !bftfs_state::is_block(&block.digest, stored) && shared.is_in_use(*id, block)? {
                 let what =
                     format!("block {} in {} is damaged", block.digest, file.path().display());
-                shared.mark_damaged(block.digest, &what);
+                shared.mark_unread(block.digest, &io::Error::other(what));
             }
         }
         match cold.put(name, &list, bytes.into()) {

@@ -7,6 +7,7 @@ use bftfs_proto::types::Mono;
 use crate::blocks::append::Shared;
 use crate::blocks::listing::{self, PackReader};
 use crate::bucket::{BucketError, is_unavailable, tolerate};
+use crate::cold::failures::Verdict;
 use crate::cold::health::BucketCall;
 use crate::index::packs::{PackHome, Tier};
 use crate::layout::object::ObjectName;
@@ -31,6 +32,7 @@ impl Prober {
             self.next_probe = now.after(PROBE_NANOS);
         }
         shared.cold().reread(now);
+        shared.cold().forget_bad(|id| shared.index().packs.get(id).is_none());
         let busy = tolerate(check_suspect(shared))?;
         Ok(if busy { NextStep::Now } else { NextStep::After(PAUSE_NANOS) })
     }
@@ -76,8 +78,10 @@ fn check_suspect(shared: &Shared) -> io::Result<bool> {
 fn check_pack(shared: &Shared, id: u32) -> io::Result<bool> {
     let Some(pack) = shared.index().packs.of(Tier::Cold).get(&id).cloned() else { return Ok(true) };
     let mut reader = PackReader::new(&pack);
+    let is_damaged = shared.cold().keeps_failing(id) == Some(Verdict::Damaged);
     for block in listing::list(shared, id, &pack)? {
-        let is_known = shared.index().damaged.contains(&block.digest);
+        let was_refused = is_damaged && shared.index().damaged.is_refused(&block.digest);
+        let is_known = !was_refused && shared.index().damaged.contains(&block.digest);
         if is_known || !shared.is_in_use(id, &block)? {
             continue;
         }

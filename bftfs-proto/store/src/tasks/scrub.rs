@@ -61,6 +61,8 @@ struct Pass {
     packs: VecDeque<u32>,
     phase: Phase,
     backoff: Backoff,
+    /// Since when the bucket has failed it.
+    fails_since: Option<Mono>,
     /// Since when it has waited for the next repair.
     waits_since: Option<Mono>,
     has_stopped_waiting: bool,
@@ -113,7 +115,9 @@ impl Scrubber {
             }
             Some(pass) => pass,
         };
-        self.due = pass.step(shared, now.mono)?.unwrap_or_else(|| {
+        let due = pass.step(shared, now.mono)?;
+        passes.note_wait(due.and(pass.fails_since).map_or(0, |it| (now.mono.0 - it.0) / SECOND));
+        self.due = due.unwrap_or_else(|| {
             self.owes_pass = self.pass.take().is_some_and(|pass| pass.has_stopped_waiting);
             self.left = 0..=u32::MAX;
             let bookmark = if self.owes_pass {
@@ -154,6 +158,7 @@ impl Pass {
             packs,
             phase,
             backoff,
+            fails_since: None,
             waits_since: None,
             has_stopped_waiting: false,
         })
@@ -168,7 +173,8 @@ impl Pass {
             }
             match self.advance(shared) {
                 Err(error) if is_unavailable(&error) => {
-                    if !self.skip_failing(shared, &error)? {
+                    if shared.options.others || !self.skip_failing(shared, &error)? {
+                        self.fails_since.get_or_insert(now);
                         return Ok(Some(now.after(self.backoff.next_nanos())));
                     }
                 }
@@ -177,6 +183,7 @@ impl Pass {
                 Ok(Some(bytes)) => self.burst_bytes += bytes,
             }
             self.backoff.reset();
+            self.fails_since = None;
         }
         if self.burst_bytes >= BURST_BYTES {
             let nanos = (self.burst_bytes * SECOND).checked_div(self.rate).unwrap_or(0);

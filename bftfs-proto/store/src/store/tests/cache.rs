@@ -43,7 +43,7 @@ fn a_repaired_block_is_cached_during_a_bulk_write() {
     let (store, _) = open(dir.path()).unwrap();
     let (frame, digests) = keep_slices(&store);
     let last = Block { digest: *digests.last().unwrap(), bytes: frame.slice(frame.len() - 8..) };
-    store.shared.mark_damaged(last.digest, "it is damaged");
+    store.shared.mark_lost(last.digest);
     let blocks = store.blocks();
     blocks.keep_fetched(&last);
     store.shared.appender().write_queued(1).unwrap();

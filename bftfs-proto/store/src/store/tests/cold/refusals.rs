@@ -9,6 +9,11 @@ use crate::{DataError, ScrubReport};
 const REFUSALS: [(fn(u32) -> Mood, &str); 2] = [(Mood::Refusing, "403"), (Mood::Throttling, "503")];
 
 impl ColdRig {
+    fn rounds(&mut self, mood: Mood, rounds: usize) {
+        self.bucket.set(mood);
+        (0..rounds).for_each(|_| drop(self.round()));
+    }
+
     fn scrub_cold(&mut self) -> ScrubReport {
         let shared = self.store.shared.clone();
         let mut scrubber = Scrubber::resume(&shared, Tier::Cold, Now::default());
@@ -69,7 +74,7 @@ fn c5_a_refused_object_is_no_damage_and_stays_until_its_blocks_have_other_copies
         }
         let (problem, contents) = (rig.settle().problem, rig.store.contents());
         assert_eq!((problem, contents.damaged, contents.refused), (None, 0, 0));
-        assert_eq!(contents.repaired, 0, "nothing was lost");
+        assert_eq!((contents.repaired, contents.regained), (0, scrub.refused), "nothing was lost");
         rig.bucket.set(Mood::Well);
         rig.check(&world);
     }
@@ -99,6 +104,73 @@ fn c5_a_few_broken_answers_among_refusals_are_no_damage() {
     }
     let contents = rig.store.contents();
     assert!(contents.refused > 0 && contents.damaged == contents.refused, "{contents:?}");
+}
+
+#[test]
+fn c5_an_object_that_is_refused_a_second_time_is_noticed() {
+    let dir = record::memory();
+    let (mut rig, _) = ColdRig::with_long_packs(dir.path());
+    rig.settle();
+    let id = rig.pack_of(0);
+    // So the cleaner moves no cold blocks.
+    rig.store.set_demand(true, 0);
+    let stops_refresh = |rig: &ColdRig| {
+        let condition = rig.store.blocks().condition(true);
+        condition.bucket_fails || condition.lacking_blocks > 0
+    };
+    rig.rounds(Mood::Refusing(id), 20);
+    assert!(stops_refresh(&rig));
+    rig.bucket.set(Mood::Well);
+    assert_eq!(rig.scrub_cold().damaged, 0);
+    assert!(!stops_refresh(&rig));
+    rig.rounds(Mood::Refusing(id), 20);
+    assert_eq!(rig.pack_of(0), id);
+    assert!(stops_refresh(&rig), "problem: {:?}", rig.store.cold_report().problem);
+}
+
+#[test]
+fn c5_repeated_500s_are_damage_also_after_a_refusal() {
+    let dir = record::memory();
+    let (mut rig, _) = ColdRig::with_long_packs(dir.path());
+    rig.settle();
+    let id = rig.pack_of(0);
+    rig.rounds(Mood::Throttling(id), 20);
+    rig.rounds(Mood::Rotten(0, id), 20);
+    let contents = rig.store.contents();
+    assert!(contents.damaged > contents.refused, "{contents:?}");
+    let scrub = rig.scrub_cold();
+    assert!(scrub.damaged > 0 && scrub.refused == 0, "{scrub:?}");
+}
+
+#[test]
+fn c5_one_round_of_500s_among_refusals_is_no_damage() {
+    let dir = record::memory();
+    let (mut rig, _) = ColdRig::with_long_packs(dir.path());
+    rig.settle();
+    let id = rig.pack_of(0);
+    rig.rounds(Mood::Throttling(id), 7);
+    rig.bucket.set(Mood::Rotten(0, id));
+    (0..8).for_each(|_| drop(rig.store.get(&block(0).digest).unwrap_err()));
+    rig.round();
+    rig.rounds(Mood::Throttling(id), 20);
+    let contents = rig.store.contents();
+    assert_eq!(contents.damaged, contents.refused);
+}
+
+#[test]
+fn a_scrub_tells_for_how_long_the_bucket_has_failed_it() {
+    let dir = record::memory();
+    let (mut rig, _) = ColdRig::filled(dir.path());
+    rig.settle();
+    let shared = rig.store.shared.clone();
+    let mut scrubber = Scrubber::resume(&shared, Tier::Cold, Now::default());
+    rig.store.blocks().scrub();
+    for (mood, secs, waited) in [(Mood::Down, 0, 0), (Mood::Down, 300, 300), (Mood::Well, 600, 0)] {
+        rig.bucket.set(mood);
+        let now = Now { mono: rig.now.after(secs * crate::runtime::SECOND), ..Now::default() };
+        while scrubber.step(&shared, now).unwrap() == NextStep::Now {}
+        assert_eq!(rig.store.blocks().report().scrub.waited_secs, waited);
+    }
 }
 
 #[test]
@@ -174,4 +246,22 @@ fn verify_cannot_check_a_superblock_or_a_list_that_it_cannot_open() {
             verify::verify(&site, seal, options(), site.disk.lock().unwrap(), &mut |_, _| {});
         assert!(found.is_err(), "{found:?}");
     }
+}
+
+#[test]
+fn verify_cannot_check_the_list_of_a_local_pack_that_it_cannot_open() {
+    let dir = record::memory();
+    let (rig, _) = ColdRig::filled(dir.path());
+    let (bucket, seal, id) = (rig.bucket.clone(), rig.store.shared.seal, rig.pack_of(0));
+    drop(rig);
+    let mut site = site(&dir.path().join("store"));
+    site.buckets = Some(Arc::new(bucket));
+    let check =
+        || verify::verify(&site, seal, options(), site.disk.lock().unwrap(), &mut |_, _| {});
+    let list = site.disk.path(&pack::list_name(id));
+    fs::write(&list, b"damaged").unwrap();
+    assert_eq!(check().unwrap()[0].file, list);
+    fs::remove_file(&list).unwrap();
+    std::os::unix::fs::symlink(&list, &list).unwrap();
+    assert!(check().unwrap_err().to_string().contains(".list"));
 }
