@@ -56,6 +56,7 @@ use crate::attributes::Ino;
 use crate::call::{Call, Credentials};
 use crate::errno::Errno;
 use crate::operation::{Operation, Outcome};
+use crate::sessions::ranges::Ranges;
 
 pub use self::encoded::BehindOutput;
 #[expect(deprecated, reason = "released items keep their paths")]
@@ -205,6 +206,9 @@ pub struct WriteBehind {
     wished: Ino,
     /// Files for which that was refused, and whether they are known to be retained.
     refused: BTreeMap<Ino, bool>,
+    /// The files of directories whose records the replicas could not read, and until when they are
+    /// not asked for.
+    unreadable: Vec<(Mono, Ranges)>,
     /// Operations that wait for room in the log.
     blocked: VecDeque<Submission>,
     /// Large operations that wait for room on the link.
@@ -244,6 +248,7 @@ impl WriteBehind {
             ages: Ages::default(),
             wished: Ino(0),
             refused: BTreeMap::new(),
+            unreadable: Vec::new(),
             blocked: VecDeque::new(),
             large: VecDeque::new(),
             retries: Vec::new(),

@@ -53,6 +53,10 @@ impl Client {
         call.lacks.note(from, damaged, self.now);
         if damaged.is_some_and(|block| call.lacks.is_lost(block, &self.cluster, self.now)) {
             self.fail(tag, Failure::ContentsLost);
+        } else if call.submission.how == How::Optional
+            && call.lacks.is_believed(&self.cluster, self.now)
+        {
+            self.fail(tag, Failure::ContentsUnavailable);
         } else if matches!(tag, Tag::Read(..)) {
             if call.agreed.is_some() && call.question.replier() == from {
                 self.calls.retry_by(tag, self.now);

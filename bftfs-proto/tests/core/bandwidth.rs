@@ -175,7 +175,9 @@ impl World {
     fn answer(&mut self, by: ReplicaId, tag: Tag, replier: ReplicaId) {
         let answer = match (tag, self.how) {
             (Tag::Open(_), _) => Answer::Opened(SessionId(1)),
-            (_, How::Read | How::Guess) => Answer::Read(vec![7; PIECE].into(), Wall(1), Vec::new()),
+            (_, How::Read | How::Guess | How::Optional) => {
+                Answer::Read(vec![7; PIECE].into(), Wall(1), Vec::new())
+            }
             (_, How::Ordered | How::Fenced) => Answer::Result("done".into()),
         };
         let digest = answer.digest(&id());

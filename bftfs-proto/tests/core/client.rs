@@ -331,7 +331,7 @@ fn replicas_are_asked_for_a_large_answer_in_turn() {
         let mut mount = Mount::new();
         mount.submit(1, how, GET);
         let (tag, answer) = match how {
-            How::Read | How::Guess => (read_tag(1), reading(b"x", 7)),
+            How::Read | How::Guess | How::Optional => (read_tag(1), reading(b"x", 7)),
             How::Ordered | How::Fenced => (ordered(1), result(b"x")),
         };
         let digest = answer.digest(&id());
@@ -772,6 +772,18 @@ fn a_large_request_that_was_parked_for_a_moment_still_waits_for_a_slow_link() {
         mount.now = at(70 * SECOND);
         let outputs = mount.input(ClientInput::Timeout);
         assert!(!outputs.iter().any(|it| matches!(it, Sent::Done(1, _))), "{lacking:?}");
+    }
+}
+
+#[test]
+fn an_optional_read_fails_as_soon_as_a_correct_replica_lacks_blocks() {
+    for how in [How::Read, How::Optional] {
+        let mut mount = Mount::new();
+        mount.submit(1, how, b"x");
+        let lacks = Message::Lacks(read_tag(1), Some(bftfs_proto::Digest([1; 32])));
+        let fails = |it: &Sent| matches!(it, Sent::Done(1, Err(Failure::ContentsUnavailable)));
+        let failed = [0, 1].map(|by| mount.receive(by, &lacks).iter().any(fails));
+        assert_eq!(failed, [false, how == How::Optional]);
     }
 }
 

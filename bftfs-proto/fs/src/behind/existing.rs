@@ -34,6 +34,8 @@ const FILES_FOR_A_CHANGE: u64 = 256;
 const FILE_BYTES: u64 = 512;
 /// The pause after a request that was refused for more than a turn, in nanoseconds.
 const PAUSE_NANOS: u64 = 5_000_000_000;
+/// The pause for a directory whose records the replicas could not read, in nanoseconds.
+const UNREADABLE_NANOS: u64 = 300_000_000_000;
 /// How long nudges may arrive after the answer to the operation that caused them, in nanoseconds.
 const LATE_NANOS: u64 = 30_000_000;
 /// For how long an operation without an answer excuses nudges, in nanoseconds. It may be parked.
@@ -102,6 +104,7 @@ impl WriteBehind {
             && self.knocks.is_empty()
             && self.credit.is_even()
             && self.refused.get(&ino) != Some(&true)
+            && !self.is_unreadable(ino)
             && self.wish.grows(self.now)
         {
             self.wished = ino;
@@ -109,6 +112,10 @@ impl WriteBehind {
             let files_max = self.files_max();
             self.ask(Request::Grant, Operation::Redelegate { ino, files_max }, How::Ordered);
         }
+    }
+
+    fn is_unreadable(&self, ino: Ino) -> bool {
+        self.unreadable.iter().any(|(until, files)| self.now < *until && files.contains(ino))
     }
 
     fn files_max(&self) -> u64 {
@@ -163,8 +170,13 @@ impl WriteBehind {
         if passed.next().is_some() || !self.retries.is_empty() {
             (held.settled, held.last_early) = (self.now.after(LATE_NANOS), self.last_request);
         }
-        if self.hold(last, held, sent_at) {
+        // A new file in it may have a number that is not remembered.
+        let is_unreadable = self.is_unreadable(held.top());
+        if self.hold(last, held, sent_at) && !is_unreadable {
             self.copy(last, Bytes::new());
+        } else if is_unreadable {
+            self.wish.refused(self.now);
+            self.give_back(last);
         }
     }
 
@@ -211,7 +223,7 @@ impl WriteBehind {
         let Some(held) = self.held.get_mut(&last) else { return };
         held.is_asking = true;
         let operation = Operation::Records { top: held.top(), of: None, after };
-        self.ask(Request::Copy(last), operation, How::Read);
+        self.ask(Request::Copy(last), operation, How::Optional);
     }
 
     pub(super) fn on_copied(
@@ -221,8 +233,18 @@ impl WriteBehind {
         known: CachedRead<'_>,
     ) {
         self.credit.copied(result.as_ref().map_or(0, Bytes::len) as u64);
-        let Some(held) = self.held.get_mut(&last).filter(|held| !held.is_returning) else { return };
-        let Some(records) = records_in(result) else { return self.give_back(last) };
+        let Some(held) = self.held.get_mut(&last) else { return };
+        let records = records_in(result);
+        if matches!(result, Err(Failure::ContentsUnavailable | Failure::ContentsLost))
+            || records.is_none() && outcome_of(result) == Some(Err(Errno::EIO))
+        {
+            self.unreadable.retain(|(until, _)| self.now < *until);
+            self.unreadable.push((self.now.after(UNREADABLE_NANOS), held.ranges.clone()));
+        }
+        if held.is_returning {
+            return;
+        }
+        let Some(records) = records else { return self.give_back(last) };
         let after = continuation(&records);
         held.insert(records, after.is_none());
         held.is_asking = false;

@@ -93,7 +93,8 @@ impl World {
     fn replicas(&mut self, session: SessionId, call: &Bytes, how: How) -> Bytes {
         self.now += MILLI / 10;
         let (context, mut nudges) = (self.context(session), Vec::new());
-        let read = (how == How::Read).then(|| self.service.query(&self.tree, &context, call));
+        let read = matches!(how, How::Read | How::Optional)
+            .then(|| self.service.query(&self.tree, &context, call));
         let result = match read.flatten() {
             Some(reading) => reading.result,
             None => self.service.execute(&mut self.tree, &context, call, &mut nudges),

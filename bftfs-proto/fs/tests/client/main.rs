@@ -20,5 +20,6 @@ mod renewal;
 mod retention;
 mod rig;
 mod snapshots;
+mod unreadable;
 mod waits;
 mod writes;

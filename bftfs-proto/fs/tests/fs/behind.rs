@@ -146,7 +146,8 @@ impl World {
     fn replicas(&mut self, at: usize, operation: &Bytes, how: How) -> Bytes {
         self.host.time = self.host.time.max(EPOCH + self.now);
         self.host.session = self.mounts[at].session;
-        let read = (how == How::Read).then(|| self.host.query(operation)).flatten();
+        let read =
+            matches!(how, How::Read | How::Optional).then(|| self.host.query(operation)).flatten();
         let result = read.unwrap_or_else(|| self.host.execute(operation));
         self.received += result.len();
         self.nudge();
