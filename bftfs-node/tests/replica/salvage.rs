@@ -1,6 +1,7 @@
 //! Tests `lost` and `export --salvage`, and the cluster that begins with such an archive.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt as _;
 
 use bftfs_fs::history::HistoryChange;
 use bftfs_fs::{Ino, Response, SetAttributes, Touch, XattrMode};
@@ -221,17 +222,65 @@ fn a_lost_attribute_costs_only_itself() {
 }
 
 #[test]
+fn extract_leaves_out_only_an_attribute_that_is_marked_as_lost() {
+    let mut old = Cluster::start(1);
+    let client = old.client("alice");
+    write_file(&client, "file", b"text");
+    mkdir(&client, "dir").unwrap();
+    let modes = ["file", "dir"].map(|name| {
+        set_attribute(&client, ino(&client, name), "user.lost", contents("lost"));
+        set_attribute(&client, ino(&client, name), "user.intact", "intact".into());
+        let Ok(Response::Attributes(file)) = lookup(&client, name) else { panic!() };
+        (u32::from(file.mode) & 0o777, true)
+    });
+    pass_checkpoint(&old, &client);
+    old.stop(0);
+    old.lose_contents("lost");
+    let new = Cluster::start_from(1, Some(&old.export(&["--salvage"], 3).0));
+    new.back_up(0, "1min").unwrap();
+    let trust = format!("--signed-by={}", cluster_path(new.dir.path()).display());
+    let out = new.dir.path().join("out");
+    let (_, said) = new.keep("extract", &[&trust, "/", "--to", out.to_str().unwrap()]).unwrap_err();
+    let found = ["file", "dir"].map(|name| {
+        let intact = rustix::fs::getxattr(out.join(name), "user.intact", &mut [0_u8; 0]);
+        (fs::metadata(out.join(name)).unwrap().mode() & 0o777, intact.is_ok())
+    });
+    assert_eq!(found, modes, "{said}");
+    assert_eq!(said.matches("the attribute user.lost: data was lost").count(), 2, "{said}");
+}
+
+/// Also if it is gone at the end of the journal, and another attribute has the same bytes.
+#[test]
 fn salvage_makes_up_no_acl() {
-    let mut cluster = Cluster::start(1);
-    let client = cluster.client("alice");
-    let users = (0..100).map(|uid| [2, 0, 0, 0, uid, 1, 0, 0]);
-    let [owner, others @ ..] = [1, 4, 16, 32].map(|tag| [tag, 0, 7, 0, 255, 255, 255, 255]);
-    let entries = [owner].into_iter().chain(users).chain(others);
-    let acl = Bytes::from_iter([2, 0, 0, 0].into_iter().chain(entries.flatten()));
-    set_attribute(&client, ROOT, "system.posix_acl_access", acl.clone());
-    pass_checkpoint(&cluster, &client);
-    cluster.stop(0);
-    assert!(files_ending(&cluster.data(0), "pack").iter().any(|pack| flip(pack, &acl)));
-    let (archive, said) = cluster.export(&["--salvage"], 1);
-    assert!(said.contains("ACLs") && !archive.exists(), "{said}");
+    const ACL: &str = "system.posix_acl_access";
+    for is_removed in [false, true] {
+        let mut cluster = Cluster::start(1);
+        let client = cluster.client("alice");
+        let users = (0..100).map(|uid| [2, 0, 7, 0, uid, 1, 0, 0]);
+        let [owner, others @ ..] = [1, 4, 16, 32].map(|tag| [tag, 0, 7, 0, 255, 255, 255, 255]);
+        let entries = [owner].into_iter().chain(users).chain(others);
+        let acl = Bytes::from_iter([2, 0, 0, 0].into_iter().chain(entries.flatten()));
+        mkdir(&client, "dir").unwrap();
+        let dir = ino(&client, "dir");
+        for name in [ACL, "user.saved-acl"] {
+            set_attribute(&client, dir, name, acl.clone());
+        }
+        pass_checkpoint(&cluster, &client);
+        if is_removed {
+            let credentials = Credentials { uid: 256, gid: 256, groups: Vec::new() };
+            let operation = Operation::Mkdir { parent: dir, name: "allowed".into(), mode: 0o755 };
+            let made = client.call_blocking(
+                Call { credentials, operation }.encode(),
+                How::Ordered,
+                PATIENCE,
+            );
+            decode_outcome(&made.unwrap()).unwrap().unwrap();
+            call(&client, Operation::Removexattr { ino: dir, name: ACL.into() }, How::Ordered)
+                .unwrap();
+        }
+        cluster.stop(0);
+        assert!(files_ending(&cluster.data(0), "pack").iter().any(|pack| flip(pack, &acl)));
+        let (archive, said) = cluster.export(&["--salvage", "--whole-journal"], 1);
+        assert!(said.contains("ACLs") && !archive.exists(), "{said}");
+    }
 }

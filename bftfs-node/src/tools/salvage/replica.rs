@@ -10,7 +10,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use bftfs_fs::salvage::{ATTRIBUTES, CONTENTS, level_of_mark};
+use bftfs_fs::salvage::level_of_mark;
 use bftfs_proto::codec;
 use bftfs_proto::message::StateRoot;
 use bftfs_proto::types::ReplicaId;
@@ -76,8 +76,9 @@ struct Filler {
     remains: Arc<Remains>,
     /// The file system in the checkpoint.
     root: Option<Digest>,
-    /// The lengths of the values that can be marked, once one is needed.
-    lengths: Mutex<Option<Scratch<usize>>>,
+    /// The lengths of the long values, once one is needed. `None` if a key that cannot be marked
+    /// has that value: blocks are asked for by digest, so it would get the made-up bytes too.
+    lengths: Mutex<Option<Scratch<Option<usize>>>>,
     /// What lost blocks consist of at present.
     byte: Mutex<Option<u8>>,
     has_missed: AtomicBool,
@@ -89,13 +90,16 @@ impl Filler {
         if let (None, Some(root)) = (&*known, self.root) {
             let lengths = known.insert(Scratch::new());
             let tree = Tree::open_paged(root, self.remains.clone(), Some(0))?;
-            scan(&tree, &[CONTENTS, ATTRIBUTES].concat(), |_, key, entry| {
-                let away = level_of_mark(key).and_then(|_| entry.away());
-                Ok(away.map_or(Ok(()), |block| lengths.set(&block.0, &entry.len()))?)
+            scan(&tree, &[&[]], |_, key, entry| {
+                let Some(block) = entry.away() else { return Ok(()) };
+                if lengths.get(&block.0)? != Some(None) {
+                    lengths.set(&block.0, &level_of_mark(key).map(|_| entry.len()))?;
+                }
+                Ok(())
             })?;
         }
         let length = known.as_ref().map_or(Ok(None), |lengths| lengths.get(&digest.0))?;
-        length.ok_or_else(|| self.remains.refusal(&OpenError::Missing(*digest)))
+        length.flatten().ok_or_else(|| self.remains.refusal(&OpenError::Missing(*digest)))
     }
 }
 

@@ -1,4 +1,4 @@
-//! Giving an extracted file its attributes, except those that would give a program rights.
+//! Giving an extracted file its attributes, except those that are lost or give a program rights.
 
 use std::fs::File;
 use std::os::fd::OwnedFd;
@@ -11,11 +11,39 @@ use rustix::fs::{
 };
 use rustix::process::geteuid;
 
+use super::Files;
 use crate::tools::text::shown;
 
 const ACCESS_ACL: &[u8] = b"system.posix_acl_access";
 pub(super) const DEFAULT_ACL: &[u8] = b"system.posix_acl_default";
+const ACLS: [&[u8]; 2] = [ACCESS_ACL, DEFAULT_ACL];
 const SET_ID: Mode = Mode::SUID.union(Mode::SGID);
+
+/// What a backup still has of a file's attributes.
+pub(super) struct Found {
+    pub(super) file: Attributes,
+    pub(super) xattrs: Vec<(Bytes, Bytes)>,
+    pub(super) losses: Vec<anyhow::Error>,
+}
+
+pub(super) fn read(files: &Files, file: &Attributes) -> std::io::Result<Found> {
+    let (mut file, mut xattrs, mut losses) = (*file, Vec::new(), Vec::new());
+    let mut lose = |why: anyhow::Error, may_be_acl: bool| {
+        // The bits alone may allow what a lost ACL has refused.
+        file.mode &= if may_be_acl { !0o077 } else { !0 };
+        losses.push(why);
+    };
+    let unlisted =
+        |why: anyhow::Error| lose(why.context("its extended attributes, if it has any"), true);
+    for name in files.xattr_names(file.ino).map_err(unlisted).unwrap_or_default() {
+        match files.xattr(file.ino, name.clone()) {
+            Ok(value) => xattrs.push((name, value)),
+            Err(why) => lose(why.context(attribute(&name)), ACLS.contains(&&name[..])),
+        }
+    }
+    files.check_reachable()?;
+    Ok(Found { file, xattrs, losses })
+}
 
 /// Sets what it can, and describes what it has left out.
 pub(super) fn set(local: &File, file: &Attributes, xattrs: &[(Bytes, Bytes)]) -> Vec<String> {

@@ -133,7 +133,7 @@ impl Files {
         let damage = self.blocks.damage();
         outcome.map_err(|error| match damage {
             None if error.downcast_ref() == Some(&Errno::EIO) => {
-                anyhow!("its contents were lost before this backup was made")
+                anyhow!("data was lost before this backup was made")
             }
             damage => damage.unwrap_or(error),
         })
@@ -217,14 +217,15 @@ impl Files {
         Ok(())
     }
 
-    /// The names and values of a file's extended attributes.
-    pub(super) fn xattrs(&self, ino: Ino) -> anyhow::Result<Vec<(Bytes, Bytes)>> {
+    /// The names of a file's extended attributes.
+    pub(super) fn xattr_names(&self, ino: Ino) -> anyhow::Result<Vec<Bytes>> {
         let list = self.ask_bytes(&Operation::Listxattr { ino })?;
-        let with_value = |name: Bytes| {
-            self.ask_bytes(&Operation::Getxattr { ino, name: name.clone() }).map(|it| (name, it))
-        };
         let names = list.split(|byte| *byte == 0).filter(|name| !name.is_empty());
-        names.map(Bytes::copy_from_slice).map(with_value).collect()
+        Ok(names.map(Bytes::copy_from_slice).collect())
+    }
+
+    pub(super) fn xattr(&self, ino: Ino, name: Bytes) -> anyhow::Result<Bytes> {
+        self.ask_bytes(&Operation::Getxattr { ino, name })
     }
 
     /// Calls `take` with the offset and the bytes of each part of a file that is no hole.

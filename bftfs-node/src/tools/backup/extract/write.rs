@@ -156,8 +156,9 @@ impl Writing<'_> {
         }
         self.target.rename(parent, entry)?;
         self.counts.directories += 1;
-        let xattrs = self.files.xattrs(entry.file.ino).context("its attributes")?;
-        self.leave_out(attributes::set(&local, &entry.file, &xattrs));
+        let attributes::Found { file, xattrs, losses } = attributes::read(self.files, &entry.file)?;
+        self.leave_out(attributes::set(&local, &file, &xattrs));
+        losses.iter().for_each(|why| self.fail(why));
         Ok(())
     }
 
@@ -185,13 +186,7 @@ impl Writing<'_> {
     /// Makes a whole file in the stage. Returns false if it is left out.
     fn make(&mut self, file: &Attributes) -> anyhow::Result<bool> {
         let (files, target, ino) = (self.files, self.target, file.ino);
-        let (xattrs, mode, loss) = match files.xattrs(ino) {
-            Ok(xattrs) => (xattrs, file.mode, None),
-            // The bits alone may allow what a lost ACL has refused.
-            Err(why) => (Vec::new(), file.mode & !0o077, Some(why)),
-        };
-        files.check_reachable()?;
-        let file = &Attributes { mode, ..*file };
+        let attributes::Found { ref file, xattrs, losses } = attributes::read(files, file)?;
         match file.kind {
             FileType::Regular => {
                 let local = target.make_file(ino)?;
@@ -220,9 +215,7 @@ impl Writing<'_> {
                 return Ok(false);
             }
         }
-        if let Some(why) = loss {
-            self.fail(&why.context("its extended attributes, if it has any"));
-        }
+        losses.iter().for_each(|why| self.fail(why));
         Ok(true)
     }
 }
