@@ -14,7 +14,7 @@ use bftfs_proto::engine::{Record, Recovery};
 use bftfs_proto::level::LEVEL;
 use bftfs_proto::message::StateRoot;
 use bftfs_proto::replica::Setup;
-use bftfs_proto::types::ReplicaId;
+use bftfs_proto::types::{ReplicaId, Seq};
 use bftfs_store::device::Device as _;
 use bftfs_store::disk::Disk;
 use bftfs_store::{
@@ -62,9 +62,9 @@ pub(super) struct Machine {
     pub(super) may_lack_tail: bool,
     /// Whether its last process has ended for lack of room, and clients should have got ENOSPC.
     pub(super) is_overfull: bool,
-    /// Whether others went on while it was down, knowing of no shortage on its disk, and it has not
-    /// made a checkpoint with them since.
-    pub(super) is_returning: bool,
+    /// The batch that others reached while it was down, knowing of no shortage on its disk, until
+    /// it has stored a checkpoint with that batch.
+    pub(super) missed: Option<Seq>,
     /// Its newest checkpoint.
     pub(super) stored: Option<StateRoot>,
     /// The generation of the newest superblock before the last start.
@@ -106,7 +106,7 @@ impl Machine {
             has_open_tail: false,
             may_lack_tail: false,
             is_overfull: false,
-            is_returning: false,
+            missed: None,
             stored: None,
             found_generation: 0,
             unreadable: None,

@@ -58,8 +58,6 @@ pub(super) struct Process {
     pub(super) deeds: Vec<Deed>,
     /// Whether the disk was short at any moment since the last backup began.
     pub(super) was_short: bool,
-    /// The number of checkpoints that it has stored.
-    pub(super) stored_count: u64,
     disk: Disk,
     journal: Journal,
     /// The group that is being written. It is durable at `journal_at`; without one, the journal is
@@ -92,7 +90,6 @@ impl Process {
             runtime,
             deeds: Vec::new(),
             was_short: false,
-            stored_count: 0,
             disk: site.disk.clone(),
             journal,
             group: None,
@@ -166,7 +163,6 @@ impl Process {
                 self.submit(now, outputs);
             } else if let Ok(stored) = self.stored.try_recv() {
                 self.handle(now, Input::CheckpointDurable(stored?));
-                self.stored_count += 1;
                 self.deeds.push(Deed::Stored(self.storing.remove(0)));
             } else if let Some(block) = self.blocks.try_arrival() {
                 self.handle(now, Input::Arrived(block));

@@ -1,4 +1,4 @@
-//! What I55 demands of two small disks among four.
+//! What I55 demands of small disks among four.
 
 use super::*;
 use crate::coverage::Ordeal;
@@ -18,6 +18,15 @@ fn two_small_disks(seed: u64) -> StorageWorld {
     world.machines[0].device.files().total_bytes = 2200 * KIB;
     world.machines[1].device.files().total_bytes = 3500 * KIB;
     world
+}
+
+/// Stops replica 0 for so long, and returns when it has started again.
+fn stop_until_it_lags(world: &mut StorageWorld, nanos: u64) {
+    (world.machines[0].process, world.machines[0].due) = (None, world.now + nanos);
+    while world.machines[0].process.is_none() {
+        world.run(MILLI).unwrap();
+    }
+    assert!(world.machines[0].missed.is_some());
 }
 
 #[test]
@@ -42,10 +51,25 @@ fn i55_finds_replicas_that_report_too_late_also_after_a_return() {
             world.machines[0].device.files().total_bytes = 3500 * KIB;
         }
         world.run(SECOND / 4).unwrap();
-        (world.machines[0].process, world.machines[0].due) = (None, world.now + SECOND / 2);
-        reach(&mut world, "it returns", |it| it.machines[0].is_returning).unwrap();
+        stop_until_it_lags(&mut world, SECOND / 2);
         let ended =
             reach(&mut world, "ENOSPC", |it| !is_late && it.seen.contains(&Ordeal::Refusal));
         assert_eq!(ended.is_err_and(|why| why.starts_with("I55")), is_late, "seed {seed}");
     }
+}
+
+#[test]
+fn i55_counts_a_disk_that_fills_right_after_its_replica_has_stored_what_it_missed() {
+    let mut world = two_small_disks(2);
+    world.run(SECOND / 4).unwrap();
+    stop_until_it_lags(&mut world, SECOND / 4);
+    let missed = world.machines[0].missed;
+    while world.machines[0].stored.map(|root| root.seq) < missed {
+        assert_eq!(world.machines[0].missed, missed);
+        world.run(MILLI).unwrap();
+    }
+    assert_eq!(world.machines[0].missed, None);
+    let free_bytes = world.machines[0].device.files().free_bytes();
+    world.machines[0].device.files().total_bytes -= free_bytes;
+    reach(&mut world, "disk 0 fills", |it| it.machines[0].is_overfull).unwrap();
 }

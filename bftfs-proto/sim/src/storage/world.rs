@@ -12,7 +12,7 @@ use bftfs_proto::config::Cluster;
 use bftfs_proto::engine::{Input, To};
 use bftfs_proto::frame::{Verified, verify};
 use bftfs_proto::message::{Message, StateRoot};
-use bftfs_proto::types::{Mono, Principal};
+use bftfs_proto::types::{Mono, Principal, Seq};
 use fastrand::Rng;
 
 use super::checks;
@@ -146,7 +146,9 @@ impl StorageWorld {
                 self.on_end(at, ended)?;
                 let reported = |it: &Process| reported_disk(it.host.tree(), self.machines[at].id);
                 let is_known = self.foremost().map(reported) == Some(DiskSpace::Scarce);
-                self.machines[at].is_returning |= self.lags(at) && !is_known;
+                if let Some(batch) = self.batch_ahead_of(at).filter(|_| !is_known) {
+                    self.machines[at].missed = Some(batch);
+                }
             }
             self.with_process(at, |process| process.wake(now))?;
         }
@@ -205,17 +207,14 @@ impl StorageWorld {
         processes.max_by_key(|process| process.host.executed())
     }
 
-    fn lags(&self, at: usize) -> bool {
-        let both = self.machines[at].process.as_ref().zip(self.foremost());
-        both.is_some_and(|(own, other)| own.host.executed() < other.host.executed())
+    /// The last batch of the others, if this replica lags.
+    fn batch_ahead_of(&self, at: usize) -> Option<Seq> {
+        let own = self.machines[at].process.as_ref()?.host.executed();
+        Some(self.foremost()?.host.executed()).filter(|batch| own < *batch)
     }
 
     fn on_stored(&mut self, at: usize, root: StateRoot) -> Result<(), Violation> {
-        // The first checkpoint of a run may be a fetched one, after which it has yet to report.
-        let is_later = |it: &Process| it.stored_count > 1;
-        if self.machines[at].process.as_ref().is_some_and(is_later) && !self.lags(at) {
-            self.machines[at].is_returning = false;
-        }
+        self.machines[at].missed.take_if(|batch| *batch <= root.seq);
         self.note(at, &format!("has stored checkpoint {}", root.seq));
         self.trace.update(&root.service.0);
         let Machine { device, bucket, stored, is_harmed, process, .. } = &mut self.machines[at];
@@ -239,8 +238,8 @@ impl StorageWorld {
 
     /// I55 (room): clients get ENOSPC before the disks of f+1 replicas are full.
     ///
-    /// A replica that is down reports nothing. So its disk does not count if what it has missed
-    /// fills it, unless the others knew of its shortage before it returned.
+    /// A replica that is down reports nothing. So its disk does not count until it has stored what
+    /// it has missed, unless the others knew of its shortage before it returned.
     pub(super) fn on_end(
         &mut self,
         at: usize,
@@ -251,7 +250,7 @@ impl StorageWorld {
         let machine = &mut self.machines[at];
         machine.due = self.now + self.rng.u64(..SECOND);
         machine.is_overfull =
-            end == End::NoRoom && !machine.device.files().was_shared && !machine.is_returning;
+            end == End::NoRoom && !machine.device.files().was_shared && machine.missed.is_none();
         self.seen.insert(match end {
             End::PowerCut => Ordeal::PowerCut,
             End::NoRoom => Ordeal::FullDisk,
