@@ -153,7 +153,7 @@ fn kind_of(error: &object_store::Error) -> ObjectFailure {
 /// The error of a read before its bytes. If the exchange has not failed, `object_store` has found
 /// fault with the status or a header of a success. Its types for that are private.
 fn fault_of_head(error: object_store::Error) -> ObjectError {
-    if causes(&error).any(|cause| cause.is::<RetryError>()) {
+    if causes(&error).any(<dyn Error>::is::<RetryError>) {
         return error.into();
     }
     let why = format!(

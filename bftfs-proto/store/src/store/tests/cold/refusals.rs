@@ -6,7 +6,9 @@ use crate::bucket::is_unavailable;
 use crate::tasks::scrub::Scrubber;
 use crate::{DataError, ScrubReport};
 
-const REFUSALS: [(fn(u32) -> Mood, &str); 2] = [(Mood::Refusing, "403"), (Mood::Throttling, "503")];
+type MoodFor = fn(u32) -> Mood;
+
+const REFUSALS: [(MoodFor, &str); 2] = [(Mood::Refusing, "403"), (Mood::Throttling, "503")];
 
 impl ColdRig {
     fn rounds(&mut self, mood: Mood, rounds: usize) {
