@@ -169,6 +169,11 @@ impl ReplicaPolicy {
         self.warner.settle_nanos = nanos;
     }
 
+    /// Whether blocks of the replica await repair.
+    pub fn set_has_damage(&mut self, has_damage: bool) {
+        self.freeing.has_damage = has_damage;
+    }
+
     /// What follows from the last measurement of the disk.
     #[must_use]
     pub fn disk(&self) -> DiskReport {

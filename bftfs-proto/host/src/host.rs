@@ -287,6 +287,7 @@ impl<S: HostedService> ReplicaHost<S> {
         let is_silent = self.parting.has_begun() || self.store.awaits_room();
         let Some(policy) = self.policy.as_mut().filter(|_| !is_silent) else { return Vec::new() };
         policy.set_local_bytes(self.store.local_bytes());
+        policy.set_has_damage(self.store.has_damage());
         policy.set_settle_nanos(self.store.settle_nanos());
         let outputs = policy.tick(now, &self.replica, self.store.measure(unstored_bytes));
         // Writes that are refused fill the journal too.

@@ -45,6 +45,11 @@ pub trait HostStore: fmt::Debug + Send {
         0
     }
 
+    /// Whether blocks await repair.
+    fn has_damage(&self) -> bool {
+        false
+    }
+
     /// Notes what the replica reports of its disk, and the size of the next checkpoints' blocks.
     fn set_demand(&self, _report: DiskReport, _block_bytes: u64) {}
 

@@ -17,12 +17,15 @@ pub(super) struct Freeing {
     /// So many checkpoints should become stable, the next one with this batch or a later one.
     checkpoints: u8,
     goal: Seq,
+    /// Any removal counts then: a lost block stays damage until those checkpoints.
+    pub(super) has_damage: bool,
 }
 
 impl Freeing {
     /// Follows the state, in which so many bytes are in use and there may be garbage.
     pub(super) fn watch(&mut self, used_bytes: u64, has_garbage: bool, executed: Seq, stable: Seq) {
-        if has_garbage || self.most_bytes.saturating_sub(used_bytes) >= WORTH_BYTES {
+        let worth_bytes = if self.has_damage { 1 } else { WORTH_BYTES };
+        if has_garbage || self.most_bytes.saturating_sub(used_bytes) >= worth_bytes {
             (self.checkpoints, self.goal, self.most_bytes) = (CHECKPOINTS, executed.next(), 0);
         } else if stable >= self.goal {
             (self.checkpoints, self.goal) = (self.checkpoints.saturating_sub(1), stable.next());
@@ -52,5 +55,15 @@ mod tests {
         assert!(!needs(84, false, 256, 256));
         assert!(needs(84, true, 256, 256) && needs(84, false, 384, 384), "garbage was left");
         assert!(!needs(84, false, 512, 512));
+    }
+
+    #[test]
+    fn any_removal_counts_while_blocks_are_damaged() {
+        let mut freeing = Freeing { has_damage: true, ..Freeing::default() };
+        let needs = [9, 9, 8].map(|used_bytes| {
+            freeing.watch(used_bytes, false, Seq(5), Seq(0));
+            freeing.needs_batch()
+        });
+        assert_eq!(needs, [false, false, true]);
     }
 }

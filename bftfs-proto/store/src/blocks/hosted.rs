@@ -71,6 +71,10 @@ impl HostStore for StoreBlocks {
         self.0.options.cold.then(|| self.0.index().packs.bytes(Tier::Local).1)
     }
 
+    fn has_damage(&self) -> bool {
+        !self.0.index().damaged.is_empty()
+    }
+
     fn settle_nanos(&self) -> u64 {
         self.0.cold.as_ref().map_or(0, |cold| cold.settle_nanos())
     }
