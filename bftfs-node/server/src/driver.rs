@@ -283,7 +283,7 @@ impl Driver {
     fn on_event(&mut self, event: Event) {
         match event {
             Event::Message(from, message) if matches!(*message, Message::AskCondition) => {
-                self.inquiries.ask(from);
+                self.inquiries.ask(from, self.replica.tree());
             }
             Event::Message(from, message) => self.step(Input::Message(from, message)),
             Event::BadFrame(from) => self.step(Input::BadFrame(from)),

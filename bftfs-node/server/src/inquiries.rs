@@ -1,12 +1,14 @@
-//! Answers clients that ask for the condition of the store, as `bftfs-node refresh` does.
+//! Answers administrators who ask for the condition of the store, as `bftfs-node refresh` does.
 
 use std::collections::BTreeSet;
 use std::mem;
 
+use bftfs_fs::registry;
 use bftfs_net::Links;
 use bftfs_proto::engine::{Output, To};
 use bftfs_proto::message::Message;
 use bftfs_proto::types::{Principal, Seq};
+use bftfs_state::Tree;
 use bftfs_store::StoreBlocks;
 
 #[derive(Debug, Default)]
@@ -18,8 +20,14 @@ pub(crate) struct Inquiries {
 }
 
 impl Inquiries {
-    pub(crate) fn ask(&mut self, from: Principal) {
-        self.askers.insert(from);
+    /// The size of the store tells whether it has guessed contents, so other clients get no answer.
+    /// Until a new replica has fetched a state, `tree` has the administrators of the cluster file.
+    pub(crate) fn ask(&mut self, from: Principal, tree: &Tree) {
+        if let Principal::Client(id) = from
+            && registry::client(tree, id).and_then(|client| client.rule).is_some_and(|it| it.admin)
+        {
+            self.askers.insert(from);
+        }
     }
 
     pub(crate) fn on_output(&mut self, output: &Output) {
@@ -49,10 +57,12 @@ impl Inquiries {
 
 #[cfg(test)]
 mod tests {
+    use bftfs_fs::FileSystem;
+    use bftfs_proto::Digest;
     use bftfs_proto::engine::Snapshots;
     use bftfs_proto::message::StateRoot;
-    use bftfs_proto::types::Wall;
-    use bftfs_proto::{Digest, Tree};
+    use bftfs_proto::service::Service as _;
+    use bftfs_proto::types::{ClientId, Wall};
 
     use super::*;
 
@@ -62,6 +72,18 @@ mod tests {
         let root = StateRoot { seq: Seq(seq), time: Wall(0), sessions: service, service, members };
         let (trees, added, freed) = ([tree.snapshot(), tree.snapshot()], Vec::new(), Vec::new());
         Output::Checkpoint(Box::new(Snapshots { root, trees, added, freed, rewrite }))
+    }
+
+    #[test]
+    fn only_administrators_are_answered_also_in_the_initial_state() {
+        let (mut inquiries, mut tree) = (Inquiries::default(), Tree::new());
+        let service =
+            FileSystem { administrators: vec![ClientId(1)], ..FileSystem::new(1 << 30, 9) };
+        service.init(&mut tree);
+        let [admin, other] = [1, 2].map(|id| Principal::Client(ClientId(id)));
+        inquiries.ask(admin, &tree);
+        inquiries.ask(other, &tree);
+        assert_eq!(inquiries.askers, BTreeSet::from([admin]));
     }
 
     #[test]
