@@ -11,10 +11,12 @@ use crate::runtime::{Runtime, SECOND};
 
 /// A call is slow after this time, and a microsecond for each byte.
 const PATIENCE_NANOS: u64 = 2 * SECOND;
+/// A call that has been slow for so long counts as failed.
+const HUNG_NANOS: u64 = 10 * SECOND;
 const SLOW: &str = "the bucket is slow";
 
 /// Each kind of call can fail by itself: a full bucket is still read.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum BucketCall {
     Get,
     /// Repeating the reads that have failed. Other reads may succeed meanwhile.
@@ -32,8 +34,15 @@ struct LastCalls {
     /// How the last call of each kind failed.
     problems: [Option<String>; BucketCall::Delete as usize + 1],
     /// When each call under way becomes slow.
-    deadlines: Vec<Mono>,
+    deadlines: Vec<(BucketCall, Mono)>,
     closing: bool,
+}
+
+impl LastCalls {
+    fn fails(&self, kind: BucketCall, now: Mono) -> bool {
+        self.problems[kind as usize].as_ref().is_some_and(|problem| problem != SLOW)
+            || self.deadlines.iter().any(|(of, due)| *of == kind && due.after(HUNG_NANOS) < now)
+    }
 }
 
 #[derive(Debug)]
@@ -49,13 +58,13 @@ impl BucketHealth {
 
     pub(crate) fn problem(&self) -> Option<String> {
         let (calls, now) = (self.calls.lock(), self.runtime.now().mono);
-        let is_slow = calls.deadlines.iter().any(|deadline| *deadline < now);
+        let is_slow = calls.deadlines.iter().any(|(_, deadline)| *deadline < now);
         calls.problems.iter().flatten().next().cloned().or_else(|| is_slow.then(|| SLOW.into()))
     }
 
-    /// Whether the last call of this kind has failed. A slow one has not.
+    /// Whether the last call of this kind has failed, or one hangs. A slow one has not failed.
     pub(super) fn fails(&self, kind: BucketCall) -> bool {
-        self.calls.lock().problems[kind as usize].as_ref().is_some_and(|problem| problem != SLOW)
+        self.calls.lock().fails(kind, self.runtime.now().mono)
     }
 
     pub(crate) fn watch<T>(
@@ -65,9 +74,9 @@ impl BucketHealth {
         call: impl FnOnce() -> Result<T, BucketError>,
     ) -> Result<T, BucketError> {
         let deadline = self.runtime.now().mono.after(PATIENCE_NANOS + 1000 * bytes);
-        self.calls.lock().deadlines.push(deadline);
+        self.calls.lock().deadlines.push((kind, deadline));
         let result = call();
-        self.calls.lock().deadlines.retain(|other| *other != deadline);
+        self.calls.lock().deadlines.retain(|other| *other != (kind, deadline));
         let problem = match &result {
             Ok(_) | Err(BucketError::Lost(_)) => {
                 (deadline < self.runtime.now().mono).then(|| SLOW.into())
@@ -96,5 +105,18 @@ impl BucketHealth {
     /// Calls fail from now on, which is no news.
     pub(crate) fn close(&self) {
         self.calls.lock().closing = true;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_call_that_hangs_fails_for_its_kind() {
+        let calls =
+            LastCalls { deadlines: vec![(BucketCall::Get, Mono(0))], ..LastCalls::default() };
+        let at = |now| [BucketCall::Get, BucketCall::Put].map(|kind| calls.fails(kind, Mono(now)));
+        assert_eq!([at(SECOND), at(HUNG_NANOS + 1)], [[false, false], [true, false]]);
     }
 }
