@@ -9,8 +9,10 @@ pub struct Condition {
     pub has_state: bool,
     /// At least so many blocks await repair.
     pub lacking_blocks: u64,
-    /// Its last attempt to read from its bucket has failed.
+    /// Its last attempt to read from its bucket has failed, or hangs.
     pub bucket_fails: bool,
+    /// It has found damage, and no whole pass of scrubbing has shown since that there is no more.
+    pub needs_scrub: bool,
     /// The size of all its packs, which grows during a state transfer.
     pub stored_bytes: u64,
     /// What it has in a bucket, if it uses one.

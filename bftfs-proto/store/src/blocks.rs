@@ -3,6 +3,7 @@
 pub(crate) mod append;
 mod condition;
 pub(crate) mod count;
+mod doubt;
 pub(crate) mod entries;
 pub(crate) mod handles;
 pub(crate) mod hosted;

@@ -16,6 +16,7 @@ impl StoreBlocks {
         let cold = self.0.cold.as_ref();
         let bucket_fails = cold.is_some_and(|cold| READS.into_iter().any(|call| cold.fails(call)));
         let index = self.0.index();
+        let doubts = |tier| self.0.passes(tier).doubt.is_open();
         let [local_bytes, bytes] = [Tier::Local, Tier::Cold].map(|tier| index.packs.bytes(tier).0);
         let count = index.packs.of(Tier::Cold).len() as u64;
         // There may be more than are remembered.
@@ -24,6 +25,7 @@ impl StoreBlocks {
             has_state,
             lacking_blocks: lacking as u64,
             bucket_fails,
+            needs_scrub: doubts(Tier::Local) || cold.is_some() && doubts(Tier::Cold),
             stored_bytes: local_bytes + bytes,
             cold: cold.map(|_| ColdObjects { name: self.0.seal.tag, count, bytes }),
         }

@@ -254,8 +254,13 @@ impl BlockMap {
 
     /// Requests the repair of a block that is damaged or refused, unless that is already done.
     pub(crate) fn mark_unread(&self, digest: Digest, error: &io::Error) {
-        let what = error.to_string();
-        let damaged = &mut self.index().damaged;
+        let (what, pack) = (error.to_string(), self.entry(&digest).map_or(0, |entry| entry.pack));
+        let mut index = self.index();
+        if !index.damaged.contains(&digest) {
+            let is_cold = index.packs.of(Tier::Cold).contains_key(&pack);
+            self.raise_doubt(if is_cold { Tier::Cold } else { Tier::Local });
+        }
+        let damaged = &mut index.damaged;
         if damaged.insert(digest, is_refused(error).then_some(&what)) && !self.options.read_only {
             if damaged.digests().len() <= LOGGED_MAX {
                 let cure =

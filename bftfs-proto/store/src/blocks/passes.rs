@@ -5,6 +5,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+use super::doubt::Doubt;
 use crate::cold::failures::Verdict;
 use crate::runtime::Alarm;
 
@@ -54,6 +55,7 @@ impl ScrubReport {
 pub(crate) struct Passes {
     report: Mutex<ScrubReport>,
     pub(crate) requested: Arc<Alarm>,
+    pub(crate) doubt: Doubt,
 }
 
 impl Passes {

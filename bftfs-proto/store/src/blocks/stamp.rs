@@ -80,6 +80,7 @@ impl IndexStamp {
             writer.retire(roots, roots_of(&newest.before))?;
         }
         dropped.into_iter().try_for_each(|id| forget(map, writer, id))?;
+        map.recall_doubts(self.has_damage);
         if self.has_damage {
             for found in writer.entries()? {
                 let (digest, entry) = found?;

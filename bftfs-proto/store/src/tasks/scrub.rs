@@ -66,6 +66,8 @@ struct Pass {
     /// Since when it has waited for the next repair.
     waits_since: Option<Mono>,
     has_stopped_waiting: bool,
+    /// The findings that came before it, if it reads all packs.
+    settles: u64,
 }
 
 enum Phase {
@@ -106,6 +108,10 @@ impl Scrubber {
             self.pass = Some(Pass::begin(shared, tier, &(0..=u32::MAX), rate, now.mono)?);
             (self.request, self.due) = (requested, now.mono);
         }
+        shared.store_doubt(tier);
+        if passes.doubt.is_open() && self.pass.is_none() {
+            self.due = self.due.min(now.mono.after(PATIENCE_NANOS));
+        }
         let pass = match &mut self.pass {
             None if self.own_rate == 0 && !self.owes_pass => return Ok(NextStep::Idle),
             _ if now.mono < self.due => return Ok(NextStep::IdleUntil(self.due)),
@@ -115,9 +121,10 @@ impl Scrubber {
             }
             Some(pass) => pass,
         };
-        let due = pass.step(shared, now.mono)?;
+        let (settles, due) = (pass.settles, pass.step(shared, now.mono)?);
         passes.note_wait(due.and(pass.fails_since).map_or(0, |it| (now.mono.0 - it.0) / SECOND));
         self.due = due.unwrap_or_else(|| {
+            passes.doubt.settle(settles);
             self.owes_pass = self.pass.take().is_some_and(|pass| pass.has_stopped_waiting);
             self.left = 0..=u32::MAX;
             let bookmark = if self.owes_pass {
@@ -141,6 +148,7 @@ impl Pass {
         rate: u64,
         now: Mono,
     ) -> io::Result<Self> {
+        let settles = if *ids == (0..=u32::MAX) { shared.passes(tier).doubt.findings() } else { 0 };
         let phase = match tier {
             Tier::Local => Phase::FindLost(shared.appender().entries()?),
             Tier::Cold => Phase::NextPack,
@@ -161,6 +169,7 @@ impl Pass {
             fails_since: None,
             waits_since: None,
             has_stopped_waiting: false,
+            settles,
         })
     }
 

@@ -2,7 +2,7 @@
 //!
 //! The word of any other replica stops that, and so does its silence. A faulty replica could thus
 //! stop everything, so the operator may have one ignored. At least f+1 others are still heard, of
-//! which one is correct.
+//! which one is correct, unless some run a release that cannot tell.
 
 use std::collections::BTreeMap;
 
@@ -21,6 +21,10 @@ pub(super) fn damage(id: ReplicaId, said: &Said) -> Option<String> {
         Said::Condition(Condition { bucket_fails: true, .. }) => {
             Some(format!("replica {id} cannot read from its bucket"))
         }
+        Said::Condition(Condition { needs_scrub: true, .. }) => Some(format!(
+            "replica {id} has had damage, and may have more (run `bftfs-node scrub` there until a \
+             pass finds nothing new, or wait for its own passes, unless their rate is 0)"
+        )),
         Said::Condition(_) | Said::Nothing | Said::CannotTell => None,
     }
 }
@@ -41,7 +45,8 @@ pub(super) fn check(
             Said::CannotTell => {
                 warnings.push(format!(
                     "replica {id} runs an older release, which cannot tell whether it lacks \
-                     blocks: run `bftfs-node scrub` there before each round, or upgrade it"
+                     blocks or has objects in a bucket: run `bftfs-node scrub` there before each \
+                     round, or upgrade it"
                 ));
                 None
             }
@@ -54,9 +59,9 @@ pub(super) fn check(
     }
     ensure!(
         doubts.is_empty(),
-        "{}. Another host may have the last copy, so no further one is wiped. See `bftfs-node \
-         status` there, and run the round again when that is mended. If you think that one \
-         replica lies, name it with `--ignore ID`",
+        "{}. Another host may have the last copy, so no further one is wiped. Keep the former \
+         objects of refreshed replicas too. See `bftfs-node status` there, and run the round again \
+         when that is mended. If you think that one replica lies, name it with `--ignore ID`",
         doubts.join("; ")
     );
     Ok(warnings)
@@ -70,10 +75,12 @@ mod tests {
         has_state: true,
         lacking_blocks: 0,
         bucket_fails: false,
+        needs_scrub: false,
         stored_bytes: 0,
         cold: None,
     };
-    const DOUBTS: [(Said, &str); 4] = [
+    const DOUBTS: [(Said, &str); 5] = [
+        (Said::Condition(Condition { needs_scrub: true, ..WHOLE }), "has had damage"),
         (Said::Condition(Condition { lacking_blocks: 1, ..WHOLE }), "lacks at least 1 blocks"),
         (Said::Condition(Condition { bucket_fails: true, ..WHOLE }), "cannot read from its bucket"),
         (Said::Condition(Condition { has_state: false, ..WHOLE }), "has not stored the state"),
@@ -93,7 +100,7 @@ mod tests {
         for (said, words) in DOUBTS {
             let why = checked([whole, said, whole], None).unwrap_err();
             assert!(why.starts_with(&format!("replica 2 {words}")), "{why}");
-            assert!(why.contains("--ignore"), "{why}");
+            assert!(why.contains("--ignore") && why.contains("Keep the former objects"), "{why}");
         }
     }
 

@@ -1,6 +1,7 @@
 //! The rules C1 to C8 of cold packs. The bucket is a folder whose changes are recorded with those
 //! of the store, so a power cut hits both.
 
+mod doubt;
 mod losses;
 mod patience;
 mod refusals;
