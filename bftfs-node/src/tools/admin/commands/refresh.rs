@@ -11,8 +11,9 @@
 
 mod patience;
 
+use std::cell::RefCell;
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::stderr;
 use std::os::fd::AsFd as _;
@@ -28,6 +29,7 @@ use bftfs_certs::{
 use bftfs_net::ClusterFile;
 use bftfs_net::identity::Certificate;
 use bftfs_net::input::{parse_days, parse_duration};
+use bftfs_proto::auth::PublicKey;
 use bftfs_proto::message::{ColdObjects, Condition};
 use bftfs_proto::types::ReplicaId;
 use clap::Args;
@@ -50,6 +52,8 @@ const PROGRESS_PERIOD: Duration = Duration::from_secs(30);
 const REPORT_PERIOD: Duration = Duration::from_mins(10);
 /// How long the replicas have to tell of their stores.
 const CONDITION_TIMEOUT: Duration = Duration::from_secs(10);
+/// Stands for the abandoned objects if the replica has not told of them in this run.
+const UNKNOWN: &str = "unknown";
 
 /// A round.
 #[derive(Args)]
@@ -103,11 +107,13 @@ pub(crate) fn refresh(options: &Refresh) -> anyhow::Result<()> {
     if let Some(id) = options.ignore {
         ensure!((id as usize) < n, "there is no replica {id} to ignore: {n} have ids from 0");
     }
-    for done in 0..options.most.unwrap_or(n).min(n) {
-        let visit = Visit::begin(options)?;
+    let (warned, mut done) = (RefCell::default(), 0);
+    while done < options.most.unwrap_or(n).min(n) {
+        let visit = Visit::begin(options, &warned)?;
         let visited = visit.next().and_then(|next| match next {
-            Some((replica, state)) => visit.refresh(replica, state).map(|()| true),
-            None => Ok(false),
+            Some((replica, state)) => visit.refresh(replica, state, &mut done).map(|()| true),
+            // The last round may have stopped after its last replica.
+            None => visit.conditions().and_then(|all| visit.check_copies(&all)).map(|()| false),
         });
         visit.session.close();
         let stopped = || format!("the round stops after {done} of {n} replicas");
@@ -134,8 +140,8 @@ fn lock(dir: &Path) -> anyhow::Result<File> {
 enum State {
     /// Its certificate is the oldest.
     Due,
-    /// An earlier round gave it a key that the cluster does not know.
-    Begun,
+    /// An earlier round gave it this key, which the cluster does not know.
+    Begun(PublicKey),
     /// The cluster waits for its vote.
     Awaited,
 }
@@ -145,10 +151,12 @@ struct Visit<'a> {
     options: &'a Refresh,
     session: Session,
     agreed: Agreed,
+    /// The warnings of this run so far.
+    warned: &'a RefCell<BTreeSet<String>>,
 }
 
 impl<'a> Visit<'a> {
-    fn begin(options: &'a Refresh) -> anyhow::Result<Self> {
+    fn begin(options: &'a Refresh, warned: &'a RefCell<BTreeSet<String>>) -> anyhow::Result<Self> {
         let (certificate, key) = leaf_paths(&options.dir, &Subject::Client(options.admin.clone()));
         let cluster = cluster_path(&options.dir);
         let session = Session::start(&cluster, &certificate, &key, TIMEOUT)?;
@@ -158,7 +166,7 @@ impl<'a> Visit<'a> {
             write_members(&session, &agreed.file.members),
             "the last change of a replica is not in effect yet: run the round again"
         );
-        Ok(Self { options, session, agreed })
+        Ok(Self { options, session, agreed, warned })
     }
 
     fn next(&self) -> anyhow::Result<Option<(ReplicaId, State)>> {
@@ -174,7 +182,7 @@ impl<'a> Visit<'a> {
             if path.exists() {
                 let certificate = Certificate::load(&path)?;
                 if certificate.key != member.key {
-                    return Ok(Some((id, State::Begun)));
+                    return Ok(Some((id, State::Begun(certificate.key))));
                 }
                 let from = certificate.validity.from.try_into().unwrap_or(0);
                 made = Duration::from_secs(from) + BACKDATING;
@@ -185,18 +193,20 @@ impl<'a> Visit<'a> {
         Ok(oldest.map(|(_, Reverse(id))| (id, State::Due)))
     }
 
-    fn refresh(&self, replica: ReplicaId, state: State) -> anyhow::Result<()> {
+    fn refresh(&self, replica: ReplicaId, state: State, done: &mut usize) -> anyhow::Result<()> {
         let started = Instant::now();
         let Agreed { file, .. } = &self.agreed;
         let absent = (state != State::Due).then_some(replica);
         self.session.check_presence(file, absent)?;
-        let mut abandoned = None;
+        let mut abandoned = json!(UNKNOWN);
         if state != State::Awaited || answers(&self.session, file, replica).is_err() {
-            abandoned = self.prepare(replica)?;
+            abandoned = self.prepare(replica, state)?;
             self.give_key(replica)?;
         }
         self.tell(replica, "answers with its new key, and fetches the state");
         let said = self.await_state(replica)?;
+        *done += 1;
+        self.check_copies(&BTreeMap::from([(replica, said)]))?;
         let seconds = started.elapsed().as_secs_f64();
         if self.options.json {
             let report =
@@ -205,11 +215,11 @@ impl<'a> Visit<'a> {
         } else {
             self.tell(replica, &format!("votes again after {seconds:.1} s"));
         }
-        self.check_copies(&BTreeMap::from([(replica, said)]))
+        Ok(())
     }
 
     /// Checks that the replica's host may be wiped, and reports what that leaves in its bucket.
-    fn prepare(&self, replica: ReplicaId) -> anyhow::Result<Option<Value>> {
+    fn prepare(&self, replica: ReplicaId, state: State) -> anyhow::Result<Value> {
         let needed = self.session.requests()?.needed;
         ensure!(
             needed == 1,
@@ -217,17 +227,25 @@ impl<'a> Visit<'a> {
              make it. Nothing was changed: replace replica {replica} with `bftfs-certs replica` \
              and `admin replica set`, or let one administrator suffice with `admin approvals 1`"
         );
-        let file = &self.agreed.file;
-        let mut others = self.session.conditions(file, file.cluster().ids(), CONDITION_TIMEOUT)?;
+        let mut all = self.conditions()?;
+        let own = all[&replica];
         // Its own damage ends with its host.
-        let own = others.remove(&replica);
-        self.check_copies(&others)?;
-        let Some(Said::Condition(Condition { cold, .. })) = own else {
-            eprintln!("replica {replica} does not tell whether it leaves objects in a bucket");
-            return Ok(None);
+        all.retain(|id, said| *id != replica || *said == Said::CannotTell);
+        match self.check_copies(&all) {
+            Err(_) if self.is_wiped(replica, state) => eprintln!(
+                "warning: other replicas may lack blocks, but the host of replica {replica} is \
+                 wiped already, so it is set up again. Keep its former objects"
+            ),
+            checked => checked?,
+        }
+        let Said::Condition(Condition { cold, .. }) = own else {
+            if own == Said::Nothing {
+                eprintln!("replica {replica} does not tell whether it leaves objects in a bucket");
+            }
+            return Ok(json!(UNKNOWN));
         };
         // Before the wipe: no later run could tell the name.
-        Ok(cold.map(|ColdObjects { name, count, bytes }| {
+        Ok(cold.map_or(Value::Null, |ColdObjects { name, count, bytes }| {
             let name = format!("{:032x}", u128::from_be_bytes(name));
             let what = format!(
                 "leaves {count} objects with {} MiB below {name}/ in its bucket. Delete them when \
@@ -235,13 +253,33 @@ impl<'a> Visit<'a> {
                 bytes >> 20
             );
             self.report(replica, &what);
-            json!({ "name": name, "objects": count, "bytes": bytes })
+            let abandoned = json!({ "name": name, "objects": count, "bytes": bytes });
+            if self.options.json {
+                // A run that stops prints no line for this replica.
+                eprintln!("{}", json!({ "replica": replica.0, "abandoned": abandoned }));
+            }
+            abandoned
         }))
+    }
+
+    /// Whether an earlier round has destroyed the replica's copy.
+    fn is_wiped(&self, replica: ReplicaId, state: State) -> bool {
+        let State::Begun(key) = state else { return state == State::Awaited };
+        let mut next = self.agreed.file.clone();
+        next.replicas[replica.0 as usize].key = key;
+        answers(&self.session, &next, replica).is_ok()
+    }
+
+    fn conditions(&self) -> anyhow::Result<BTreeMap<ReplicaId, Said>> {
+        let file = &self.agreed.file;
+        self.session.conditions(file, file.cluster().ids(), CONDITION_TIMEOUT)
     }
 
     fn check_copies(&self, answers: &BTreeMap<ReplicaId, Said>) -> anyhow::Result<()> {
         for warning in copies::check(answers, self.options.ignore.map(ReplicaId))? {
-            eprintln!("warning: {warning}");
+            if self.warned.borrow_mut().insert(warning.clone()) {
+                eprintln!("warning: {warning}");
+            }
         }
         Ok(())
     }
@@ -252,6 +290,7 @@ impl<'a> Visit<'a> {
         let state_bytes = capacity.used_bytes.saturating_add(capacity.used_memory_bytes);
         let mut patience = Patience::new(self.options.patience, state_bytes);
         let (started, mut next_report, mut stored_bytes) = (Instant::now(), REPORT_PERIOD, 0);
+        let mut pause = PERIOD;
         loop {
             let period = patience.left(started.elapsed()).min(PROGRESS_PERIOD);
             let votes = votes_within(&self.session, replica, period)?;
@@ -260,6 +299,11 @@ impl<'a> Visit<'a> {
             if let Said::Condition(condition) = said {
                 (is_done, stored_bytes) = (condition.has_state, condition.stored_bytes);
                 patience.note(now, stored_bytes);
+            }
+            if votes {
+                patience.note_vote(now);
+                // Each question opens new connections.
+                pause = PROGRESS_PERIOD.min(pause * 3 / 2);
             }
             let is_late = patience.left(now).is_zero();
             if votes && (is_done || is_late || self.options.ignore == Some(replica.0)) {
@@ -276,13 +320,11 @@ impl<'a> Visit<'a> {
                 let what = if votes {
                     format!("does not say yet what it lacks; `--ignore {replica}` omits this wait")
                 } else {
-                    format!(
-                        "says that it has {stored} of about {all} MiB; `--patience` sets a limit"
-                    )
+                    format!("says that it has {stored} of about {all} MiB")
                 };
-                self.report(replica, &what);
+                self.report(replica, &format!("{what}; `--patience` sets a limit"));
             }
-            sleep(PERIOD);
+            sleep(pause.min(patience.left(now)));
         }
     }
 

@@ -18,70 +18,20 @@ use crate::timing::bound;
 const PATIENCE: Duration = Duration::from_secs(60);
 
 #[test]
-fn a_round_wipes_no_host_while_another_replica_lacks_blocks() {
+fn while_a_replica_is_in_doubt_a_wiped_host_is_finished_but_no_round_succeeds() {
     with_cluster(4, |lab| {
-        let (contents, first) = (write_cold_file(lab)?, keys(lab)?);
-        let buckets = (1..4).map(|id| objects(lab, id)).collect::<Result<Vec<_>>>()?;
+        let first = keys(lab)?;
+        stops(lab, "trap 'exit 1' EXIT", &[])?;
+        File::create(lab.cluster.dir().join("replica-1/data/store/scrub.doubt"))?;
+        lab.cluster.set_options(1, &["--scrub-rate=0"])?;
+        lab.cluster.restart(1)?;
 
-        // The objects vanish after the check, so only the refreshed replica can tell.
-        let all = lab.cluster.beside("cold-").display().to_string();
-        let hide = format!("for it in {all}?/*/*; do mv $it $it.away; done");
-        let said = stops(lab, &hide, &["--most", "1"])?;
-        ensure!(said.contains("replica 0 lacks at least"), "{said}");
-        let then = keys(lab)?;
-        ensure!(then[0] != first[0] && then[1..] == first[1..], "only replica 0 has a new key");
+        let said = lab.cluster.refresh("", &["--most", "1", "--json"])?;
+        ensure!(serde_json::from_str::<Value>(&said)?["abandoned"] == "unknown", "{said}");
+        ensure!(keys(lab)?[0] != first[0], "replica 0 has a new key");
 
-        // The word of one replica does not outweigh that of the others.
-        let said = stops(lab, "", &["--ignore", "0"])?;
-        ensure!(said.contains("replica 2 lacks") && !said.contains("replica 0 lacks"), "{said}");
-        ensure!(keys(lab)? == then, "no further host was wiped");
-
-        for entry in buckets.iter().flat_map(fs::read_dir).flatten() {
-            let path = entry?.path();
-            fs::rename(&path, path.with_extension(""))?;
-        }
-        for id in [1, 2, 3, 0] {
-            let mut scrub = command("bftfs-node", None)?;
-            scrub.args(["scrub", "--socket"]).arg(lab.cluster.socket(id));
-            let is_whole = || scrub.output().is_ok_and(|it| it.status.success());
-            ensure!(wait_until(bound(PATIENCE), is_whole), "replica {id} stays damaged");
-        }
-        lab.cluster.refresh("", &[])?;
-        let mount = lab.mount("reader", MountMode::Strict)?;
-        ensure!(fs::read(mount.point().join("file"))? == contents, "the file is whole");
-        Ok(())
-    });
-}
-
-#[test]
-fn a_failing_bucket_stops_a_round_unless_its_replica_is_ignored_or_next() {
-    with_cluster(4, |lab| {
-        write_cold_file(lab)?;
-        let (first, abandoned) = (keys(lab)?, objects(lab, 0)?);
-        let count = lab.cluster.counters(0)?.cold()?.packs;
-        fail_bucket(lab, 1)?;
-        let said = stops(lab, "", &[])?;
-        ensure!(said.contains("replica 1 cannot read") && said.contains("--ignore"), "{said}");
-        let said = stops(lab, "", &["--ignore", "4"])?;
-        ensure!(said.contains("there is no replica 4"), "{said}");
-        ensure!(keys(lab)? == first, "no host was wiped");
-
-        let said = lab.cluster.refresh("", &["--ignore", "1", "--most", "1", "--json"])?;
-        let report = &serde_json::from_str::<Value>(&said)?["abandoned"];
-        ensure!(report["name"].as_str().is_some_and(|name| abandoned.ends_with(name)), "{said}");
-        ensure!(report["objects"] == count, "{count} objects: {said}");
-        ensure!(fs::read_dir(&abandoned)?.count() as u64 >= count, "none was deleted");
-
-        let said = lab.cluster.refresh("", &["--most", "1"])?;
-        ensure!(said.contains("replica 1 leaves") && keys(lab)?[1] != first[1], "{said}");
-
-        // A change by hand destroys nothing, so it only warns.
-        fail_bucket(lab, 2)?;
-        fs::copy(lab.cluster.dir().join("office/cluster.toml"), lab.cluster.cluster_file())?;
-        let mut set = lab.cluster.admin_as("admin")?;
-        set.args(["--timeout", "10", "replica", "set", "3", "--address", "127.0.0.1:9"]);
-        let said = String::from_utf8(set.output()?.stderr)?;
-        ensure!(said.contains("replica 2 cannot read from its bucket. Keep the disk"), "{said}");
+        let said = stops(lab, "", &["--older-than", "100years"])?;
+        ensure!(said.contains("replica 1 has had damage"), "none is due: {said}");
         Ok(())
     });
 }
@@ -136,4 +86,86 @@ fn write_cold_file(lab: &Lab) -> Result<Vec<u8>> {
     mount.unmount()?;
     (0..4).try_for_each(|id| lab.cluster.restart(id))?;
     Ok(contents)
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_round_wipes_no_host_while_another_replica_lacks_blocks() {
+        with_cluster(4, |lab| {
+            let (contents, first) = (write_cold_file(lab)?, keys(lab)?);
+            let buckets = (1..4).map(|id| objects(lab, id)).collect::<Result<Vec<_>>>()?;
+
+            // The objects vanish after the check, so only the refreshed replica can tell.
+            let all = lab.cluster.beside("cold-").display().to_string();
+            let hide = format!("for it in {all}?/*/*; do mv $it $it.away; done");
+            let said = stops(lab, &hide, &["--most", "1"])?;
+            ensure!(said.contains("after 1 of 4 replicas: replica 0 lacks at least"), "{said}");
+            let then = keys(lab)?;
+            ensure!(then[0] != first[0] && then[1..] == first[1..], "only replica 0 has a new key");
+
+            // The word of one replica does not outweigh that of the others.
+            let said = stops(lab, "", &["--ignore", "0"])?;
+            ensure!(
+                said.contains("replica 2 lacks") && !said.contains("replica 0 lacks"),
+                "{said}"
+            );
+            ensure!(keys(lab)? == then, "no further host was wiped");
+
+            for entry in buckets.iter().flat_map(fs::read_dir).flatten() {
+                let path = entry?.path();
+                fs::rename(&path, path.with_extension(""))?;
+            }
+            for id in [1, 2, 3, 0] {
+                let mut scrub = command("bftfs-node", None)?;
+                scrub.args(["scrub", "--socket"]).arg(lab.cluster.socket(id));
+                let is_whole = || scrub.output().is_ok_and(|it| it.status.success());
+                ensure!(wait_until(bound(PATIENCE), is_whole), "replica {id} stays damaged");
+            }
+            lab.cluster.refresh("", &[])?;
+            let mount = lab.mount("reader", MountMode::Strict)?;
+            ensure!(fs::read(mount.point().join("file"))? == contents, "the file is whole");
+            Ok(())
+        });
+    }
+
+    #[test]
+    fn a_failing_bucket_stops_a_round_unless_its_replica_is_ignored_or_next() {
+        with_cluster(4, |lab| {
+            write_cold_file(lab)?;
+            let (first, abandoned) = (keys(lab)?, objects(lab, 0)?);
+            let count = lab.cluster.counters(0)?.cold()?.packs;
+            fail_bucket(lab, 1)?;
+            let said = stops(lab, "", &[])?;
+            ensure!(said.contains("replica 1 cannot read") && said.contains("--ignore"), "{said}");
+            let said = stops(lab, "", &["--ignore", "4"])?;
+            ensure!(said.contains("there is no replica 4"), "{said}");
+            ensure!(keys(lab)? == first, "no host was wiped");
+
+            let said = lab.cluster.refresh("", &["--ignore", "1", "--most", "1", "--json"])?;
+            let report = &serde_json::from_str::<Value>(&said)?["abandoned"];
+            ensure!(
+                report["name"].as_str().is_some_and(|name| abandoned.ends_with(name)),
+                "{said}"
+            );
+            ensure!(report["objects"] == count, "{count} objects: {said}");
+            ensure!(fs::read_dir(&abandoned)?.count() as u64 >= count, "none was deleted");
+
+            let said = lab.cluster.refresh("", &["--most", "1"])?;
+            ensure!(said.contains("replica 1 leaves") && keys(lab)?[1] != first[1], "{said}");
+
+            // A change by hand destroys nothing, so it only warns.
+            fail_bucket(lab, 2)?;
+            fs::copy(lab.cluster.dir().join("office/cluster.toml"), lab.cluster.cluster_file())?;
+            let mut set = lab.cluster.admin_as("admin")?;
+            set.args(["--timeout", "10", "replica", "set", "3", "--address", "127.0.0.1:9"]);
+            let said = String::from_utf8(set.output()?.stderr)?;
+            ensure!(
+                said.contains("replica 2 cannot read from its bucket. Keep the disk"),
+                "{said}"
+            );
+            Ok(())
+        });
+    }
 }

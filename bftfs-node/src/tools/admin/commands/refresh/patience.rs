@@ -6,6 +6,8 @@ use std::time::Duration;
 pub(super) const USUAL: Duration = Duration::from_hours(1);
 /// Less is no progress, or a faulty replica could claim a byte each hour.
 const STEP_BYTES: u64 = 256 << 20;
+/// After its vote, a replica has another hour for each so many bytes, to count their references.
+const COUNTED_BYTES: u64 = 1 << 40;
 
 /// Times count from the beginning of the wait.
 pub(super) struct Patience {
@@ -13,6 +15,8 @@ pub(super) struct Patience {
     counted_bytes: u64,
     /// No claim above this is believed.
     credible_bytes: u64,
+    /// What is granted once, when the replica votes.
+    counting: Option<Duration>,
 }
 
 impl Patience {
@@ -20,14 +24,21 @@ impl Patience {
     pub(super) fn new(given: Option<Duration>, state_bytes: u64) -> Self {
         // Files change during a transfer, and what has changed is fetched again.
         let credible_bytes = if given.is_some() { 0 } else { state_bytes.saturating_mul(2) };
-        Self { end: given.unwrap_or(USUAL), counted_bytes: 0, credible_bytes }
+        let hours = u32::try_from(1 + state_bytes / COUNTED_BYTES).unwrap_or(u32::MAX);
+        let counting = given.is_none().then(|| USUAL * hours);
+        Self { end: given.unwrap_or(USUAL), counted_bytes: 0, credible_bytes, counting }
+    }
+
+    /// The replica votes. Its store grows no more while it finds out what it lacks.
+    pub(super) fn note_vote(&mut self, now: Duration) {
+        self.end = self.counting.take().map_or(self.end, |counting| now + counting);
     }
 
     /// The replica says that it has so much.
     pub(super) fn note(&mut self, now: Duration, stored_bytes: u64) {
         let bytes = stored_bytes.min(self.credible_bytes);
         if bytes.saturating_sub(self.counted_bytes) >= STEP_BYTES {
-            (self.counted_bytes, self.end) = (bytes, now + USUAL);
+            (self.counted_bytes, self.end) = (bytes, self.end.max(now + USUAL));
         }
     }
 
@@ -63,6 +74,17 @@ mod tests {
     #[test]
     fn a_given_time_is_not_extended() {
         assert_eq!(minutes(Some(Duration::from_mins(90)), |minute| minute * GIB), Some(90));
+    }
+
+    #[test]
+    fn a_vote_gives_time_once_to_count_a_large_state() {
+        let hours = Duration::from_hours;
+        for (given, left) in [(None, 5), (Some(hours(3)), 1)] {
+            let mut patience = Patience::new(given, 5 << 40);
+            (1..=2).for_each(|hour| patience.note_vote(hours(hour)));
+            patience.note(hours(2), GIB);
+            assert_eq!(patience.left(hours(2)), hours(left));
+        }
     }
 
     #[test]
