@@ -79,7 +79,7 @@ mod tests {
         let (mut inquiries, mut tree) = (Inquiries::default(), Tree::new());
         let service =
             FileSystem { administrators: vec![ClientId(1)], ..FileSystem::new(1 << 30, 9) };
-        service.init(&mut tree);
+        service.genesis(&mut tree);
         let [admin, other] = [1, 2].map(|id| Principal::Client(ClientId(id)));
         inquiries.ask(admin, &tree);
         inquiries.ask(other, &tree);

@@ -1,7 +1,7 @@
 //! Damage seldom comes alone. A finding puts all packs of its tier in doubt, also after its repair
 //! and after a restart, until a whole pass of scrubbing has found nothing new.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
+use std::sync::atomic::Ordering::SeqCst;
 
 use tracing::warn;
 
@@ -10,29 +10,6 @@ use crate::index::packs::Tier;
 
 /// The empty files that keep the doubt about the local packs and about the cold ones.
 const NAMES: [&str; 2] = ["scrub.doubt", "scrub-cold.doubt"];
-
-#[derive(Debug, Default)]
-pub(crate) struct Doubt {
-    findings: AtomicU64,
-    /// So many of them came before a whole pass that has ended.
-    settled: AtomicU64,
-    has_file: AtomicBool,
-}
-
-impl Doubt {
-    pub(crate) fn findings(&self) -> u64 {
-        self.findings.load(SeqCst)
-    }
-
-    /// A whole pass has ended, which began after so many findings.
-    pub(crate) fn settle(&self, findings: u64) {
-        self.settled.fetch_max(findings, SeqCst);
-    }
-
-    pub(crate) fn is_open(&self) -> bool {
-        self.findings() > self.settled.load(SeqCst)
-    }
-}
 
 impl BlockMap {
     /// Nobody relies on the copy of a single replica in order to destroy another.

@@ -1,11 +1,11 @@
 //! The requests for passes of scrubbing, and their progress.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use super::doubt::Doubt;
 use crate::cold::failures::Verdict;
 use crate::runtime::Alarm;
 
@@ -47,6 +47,30 @@ impl ScrubReport {
             finished: self.finished.min(cold.finished),
             ..self
         }
+    }
+}
+
+/// Whether there may be damage that only a whole pass would find.
+#[derive(Debug, Default)]
+pub(crate) struct Doubt {
+    pub(super) findings: AtomicU64,
+    /// So many of them came before a whole pass that has ended.
+    settled: AtomicU64,
+    pub(super) has_file: AtomicBool,
+}
+
+impl Doubt {
+    pub(crate) fn findings(&self) -> u64 {
+        self.findings.load(SeqCst)
+    }
+
+    /// A whole pass has ended, which began after so many findings.
+    pub(crate) fn settle(&self, findings: u64) {
+        self.settled.fetch_max(findings, SeqCst);
+    }
+
+    pub(crate) fn is_open(&self) -> bool {
+        self.findings() > self.settled.load(SeqCst)
     }
 }
 
