@@ -87,7 +87,7 @@ fn local_damage_is_settled_by_a_whole_local_pass_that_begins_by_itself() {
     let dir = record::memory();
     let rig = filled(dir.path());
     let shared = &rig.store.shared;
-    shared.mark_damaged(block(9).digest, "it is rotten");
+    shared.mark_unread(block(9).digest, &std::io::Error::other("it is rotten"));
     rig.bucket.asked.lock().clear();
     Bookmark::Reading { next: 1, last: 1 }.write(&shared.disk, NAMES[0], &shared.seal);
     assert_eq!(run(&rig, false), (0, false));
