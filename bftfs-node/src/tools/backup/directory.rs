@@ -31,6 +31,14 @@ pub(super) struct Listed {
     pub(super) unchecked: Vec<String>,
 }
 
+/// Backups that have only their second file, where an earlier release may have pruned.
+#[derive(Default)]
+pub(super) struct Leftovers {
+    pub(super) pruned: Vec<String>,
+    /// These may have been pruned or not.
+    pub(super) unchecked: Vec<String>,
+}
+
 /// An open and locked directory of backups.
 #[derive(Debug)]
 pub(super) struct Directory {
@@ -85,45 +93,50 @@ impl Directory {
     }
 
     /// Those of these backups that an earlier release has pruned. It leaves their second files, but
-    /// takes blocks from the packs that it knows.
+    /// takes blocks from the packs that it knows. The newest one counts while it restores.
     pub(super) fn leftovers(
         &self,
         names: &[String],
         packs: Option<&Packs>,
-    ) -> anyhow::Result<Vec<String>> {
+    ) -> anyhow::Result<Leftovers> {
         let mut lone = names.to_vec();
         lone.retain(|name| !self.folders.backups.has(name));
         if !lone.is_empty() && packs.is_none() {
             self.folders.packs.names()?;
         }
         if lone.is_empty() || !self.may_have_leftovers() {
-            return Ok(Vec::new());
+            return Ok(Leftovers::default());
         }
         let Some(packs) = packs else {
-            return self.leftovers(&lone, Some(&self.packs(Purpose::Read)?));
+            return self.leftovers(names, Some(&self.packs(Purpose::Read)?));
         };
-        lone.retain(|name| {
-            let (Ok(backup), mut is_gone) = (self.read(name), false) else { return false };
-            let walked = packs.each_block(backup.root.service, |digest, _| {
+        let mut found = Leftovers::default();
+        for name in lone {
+            let (is_newest, mut is_gone) = (names.last() == Some(&name), false);
+            let visit = |digest, _| {
                 let places = packs.places(&digest)?;
                 let mut files = places.iter().map(|place| &packs.all[place.pack].files);
-                is_gone = !files.any(|files| files.names.contains(&files.first()));
+                is_gone = !files.any(|files| is_newest || files.names.contains(&files.first()));
                 if is_gone { Err(packs.missing(&digest)) } else { Ok(()) }
-            });
-            is_gone && walked.is_err_and(|why| !is_unchecked(&why))
-        });
-        self.if_reachable(Ok(lone))
+            };
+            match self.read(&name).and_then(|it| packs.each_block(it.root.service, visit)) {
+                Err(why) if is_unchecked(&why) => found.unchecked.push(name),
+                Err(_) if is_gone => found.pruned.push(name),
+                _ => {}
+            }
+        }
+        self.if_reachable(Ok(found))
     }
 
-    /// Takes the [`Self::leftovers`] out of these names. Returns whether there were any.
+    /// Takes the pruned [`Self::leftovers`] out of these names.
     pub(super) fn drop_leftovers(
         &self,
         names: &mut Vec<String>,
         packs: Option<&Packs>,
-    ) -> anyhow::Result<bool> {
+    ) -> anyhow::Result<Leftovers> {
         let leftovers = self.leftovers(names, packs)?;
-        names.retain(|name| !leftovers.contains(name));
-        Ok(!leftovers.is_empty())
+        names.retain(|name| !leftovers.pruned.contains(name));
+        Ok(leftovers)
     }
 
     /// The backup of this name, or else the newest one.

@@ -168,7 +168,8 @@ impl Packs {
             let is_there = pack.files.read(&self.folder, &place).inspect_err(|it| pack.note(it));
             found.extend(is_there.ok().map(|bytes| (place.digest, at..at + bytes.len())));
         }
-        for name in pack.files.with_blocks() {
+        let is_refused = |name| pack.faults.iter().any(|(it, why)| it == name && is_unchecked(why));
+        for name in pack.files.with_blocks().filter(|name| !is_refused(*name)) {
             match remains::find_blocks(&self.folder, name) {
                 Ok((blocks, has_holes)) if !blocks.is_empty() => {
                     let shown = self.folder.shown(name);

@@ -62,7 +62,9 @@ pub(super) fn prune(dir: &Directory, policy: &Policy) -> anyhow::Result<Pruned> 
         Ok(why) => anyhow!("nothing was removed: {why}"),
         Err(why) => why,
     })?;
-    let (leftovers, mut candidates) = (dir.leftovers(&names, Some(&packs))?, Vec::new());
+    let (mut leftovers, mut candidates) = (dir.leftovers(&names, Some(&packs))?.pruned, Vec::new());
+    // What may be left of the last backup goes only if it is named.
+    leftovers.retain(|name| Some(name) != names.last());
     for name in names.into_iter().filter(|name| !leftovers.contains(name)) {
         let is_named = removed.contains(&name);
         match dir.if_reachable(Ok(dir.read(&name)))? {

@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 use tracing::{info, warn};
 
 use super::catalog::{Catalog, Outdated, claim};
-use super::directory::Directory;
+use super::directory::{Directory, Leftovers};
 use super::packs::{Kind, PackWriter, sentinel};
 use super::summary::Summary;
 use super::unchecked::{any_copy, is_unchecked};
@@ -182,7 +182,9 @@ pub(super) fn take(
     let claimed = claimed.inspect_err(|why| warn!("looking for all blocks, because {why}"));
     let home = home.filter(|_| claimed.is_ok());
     let mut names = dir.names()?;
-    let has_leftovers = dir.drop_leftovers(&mut names, None)?;
+    let Leftovers { pruned, unchecked } = dir.drop_leftovers(&mut names, None)?;
+    let has_leftovers = !pruned.is_empty() || !unchecked.is_empty();
+    names.retain(|name| !unchecked.contains(name));
     let (root, mut written_bytes) = (backup.root.service, dir.mend(&names, recheck)?);
     let mut attempt = |catalog: Catalog| {
         let mut writer = dir.writer();

@@ -21,7 +21,7 @@ pub(in crate::tools::backup) fn files() -> PackFiles {
     PackFiles::whole(&blake3::hash(&list).to_hex(), Kind::Contents)
 }
 
-/// Writes it if the last listing lacks it, or with `recheck` if it is damaged. Returns its size then.
+/// Writes it if the last listing lacks it, or with `recheck` if it is damaged. Returns the bytes.
 pub(in crate::tools::backup) fn mend(folder: &Folder, recheck: bool) -> io::Result<u64> {
     let (files, digest) = (files(), value_digest(BLOCK));
     let is_damaged = || {

@@ -78,3 +78,36 @@ fn backups_do_not_send_again_what_an_earlier_release_has_pruned() {
         prune_as_before(&bucket, &std::mem::replace(&mut last, next));
     }
 }
+
+#[test]
+fn a_refusal_during_a_backup_does_not_turn_a_pruned_backup_into_damage() {
+    let (mut world, bucket) = (World::new(), Memory::new(1 << 20));
+    let old = back_up(&mut world, &bucket);
+    back_up(&mut world, &bucket);
+    prune_as_before(&bucket, &old);
+    let open = || bucket.open(Access::Change).unwrap();
+    assert!(verify(&open(), &world.first, None).unwrap().is_intact());
+    let copy = format!("backups/{}.copy", old.0);
+    let refuse = move |_, request: &Request| {
+        matches!(request, Request::Get(name, _) if *name == copy).then_some(ObjectFailure::Refused)
+    };
+    Job::backup(&mut world).run_with(&bucket, refuse).unwrap();
+    let found = verify(&open(), &world.first, None).unwrap();
+    let pruned = prune(&open(), &Policy { keep: Some(7), ..Policy::default() });
+    assert!(!found.is_damaged() && pruned.is_ok(), "{pruned:?}\n{found:?}");
+}
+
+#[test]
+fn prune_keeps_the_only_backup_while_it_restores() {
+    let (mut world, bucket) = (World::new(), Memory::new(1 << 20));
+    let old = back_up(&mut world, &bucket);
+    let (name, packs) = back_up(&mut world, &bucket);
+    prune_as_before(&bucket, &old);
+    remove(&bucket, &format!("backups/{name}"));
+    let copy = packs.iter().find(|key| key.ends_with(".copy")).unwrap();
+    remove(&bucket, &copy.replace(".copy", ".pack"));
+    let open = || bucket.open(Access::Change).unwrap();
+    world.restore_from(open(), Some(name.clone()), &world.first, false).unwrap();
+    let pruned = prune(&open(), &Policy { keep: Some(7), ..Policy::default() }).unwrap();
+    assert_eq!(pruned.kept, [name], "{pruned:?} leaves {:?}", bucket.keys(""));
+}
