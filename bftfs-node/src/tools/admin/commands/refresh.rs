@@ -262,9 +262,9 @@ impl<'a> Visit<'a> {
         }))
     }
 
-    /// Whether an earlier round has destroyed the replica's copy.
+    /// Whether an earlier round has destroyed the replica's copy. One that is silent may have it.
     fn is_wiped(&self, replica: ReplicaId, state: State) -> bool {
-        let State::Begun(key) = state else { return state == State::Awaited };
+        let State::Begun(key) = state else { return false };
         let mut next = self.agreed.file.clone();
         next.replicas[replica.0 as usize].key = key;
         answers(&self.session, &next, replica).is_ok()
