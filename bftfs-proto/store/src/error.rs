@@ -123,11 +123,3 @@ impl DataError {
         move |source| Self::Io { action, path, source }
     }
 }
-
-/// Whether this is how a file system reports damage. Other errors, such as a missing permission or
-/// a lack of descriptors, say nothing about a file.
-pub fn is_rot(error: &io::Error) -> bool {
-    use rustix::io::Errno;
-    Errno::from_io_error(error)
-        .is_some_and(|it| [Errno::IO, Errno::BADMSG, Errno::UCLEAN].contains(&it))
-}

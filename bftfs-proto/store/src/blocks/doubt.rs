@@ -8,7 +8,8 @@ use tracing::warn;
 use super::map::BlockMap;
 use crate::index::packs::Tier;
 
-/// The empty files that keep the doubt about the local packs and about the cold ones.
+/// The files that keep the doubt about the local packs and about the cold ones. They have one byte
+/// while the pass in the bookmark would end it, and otherwise none.
 const NAMES: [&str; 2] = ["scrub.doubt", "scrub-cold.doubt"];
 
 impl BlockMap {
@@ -20,30 +21,42 @@ impl BlockMap {
         }
     }
 
-    /// At a start. Damage that no file places, as after an earlier release, may be in either tier.
+    /// At a start. Damage that has awaited repair may be in either tier.
     pub(super) fn recall_doubts(&self, had_damage: bool) {
-        let files = NAMES.map(|name| self.disk.exists(name).unwrap_or(true));
-        for (tier, has_file) in [Tier::Local, Tier::Cold].into_iter().zip(files) {
-            self.passes(tier).doubt.has_file.store(has_file, SeqCst);
-            if has_file || had_damage && files == [false; 2] {
+        for tier in [Tier::Local, Tier::Cold] {
+            let (doubt, name) = (&self.passes(tier).doubt, NAMES[tier as usize]);
+            let has_byte = || self.disk.open(name).and_then(|it| it.size()).is_ok_and(|it| it > 0);
+            let file = self.disk.exists(name).unwrap_or(true).then(has_byte);
+            *doubt.file.lock() = file;
+            if file.is_some() || had_damage {
                 self.raise_doubt(tier);
             }
+            doubt.before_bookmark.store((file == Some(true) && !had_damage).into(), SeqCst);
         }
     }
 
-    /// Updates the file. It stays while blocks await repair, because a restart forgets those.
-    pub(crate) fn store_doubt(&self, tier: Tier) {
+    /// Updates the file. It stays while blocks await repair, because a restart forgets those. The
+    /// pass under way `settles` so many findings.
+    pub(crate) fn store_doubt(&self, tier: Tier, settles: u64) {
         let (doubt, name) = (&self.passes(tier).doubt, NAMES[tier as usize]);
-        let had_file = doubt.has_file.load(SeqCst);
-        let needs_file = doubt.is_open() || had_file && !self.index().damaged.is_empty();
-        doubt.has_file.store(needs_file, SeqCst);
-        let stored = match (had_file, needs_file) {
-            (false, true) => self.disk.create(name).and_then(|_| self.disk.sync_names()),
-            (true, false) => self.disk.remove(name),
-            _ => Ok(()),
+        let file = *doubt.file.lock();
+        if file.is_none() && !doubt.is_open() {
+            return;
+        }
+        let is_repaired = self.index().damaged.is_empty();
+        let wanted =
+            (doubt.is_open() || !is_repaired).then(|| is_repaired && settles == doubt.findings());
+        let write = |has_byte: bool| {
+            let file = self.disk.create(name)?;
+            file.write(&[1][..has_byte.into()], 0)?;
+            self.disk.sync(&file).and_then(|()| self.disk.sync_names())
         };
-        if let Err(error) = stored {
-            warn!("run `bftfs-node scrub` after the next start: {error}");
+        match (wanted != file).then(|| wanted.map_or_else(|| self.disk.remove(name), write)) {
+            Some(Ok(())) => *doubt.file.lock() = wanted,
+            Some(Err(why)) if !doubt.has_warned.swap(true, SeqCst) => {
+                warn!("run `bftfs-node scrub` after the next start: {why}");
+            }
+            Some(Err(_)) | None => {}
         }
     }
 }

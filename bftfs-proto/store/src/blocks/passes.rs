@@ -56,10 +56,19 @@ pub(crate) struct Doubt {
     pub(super) findings: AtomicU64,
     /// So many of them came before a whole pass that has ended.
     settled: AtomicU64,
-    pub(super) has_file: AtomicBool,
+    /// So many came before the pass that an earlier run has left unfinished.
+    pub(super) before_bookmark: AtomicU64,
+    /// Whether its file has a byte, if there is one.
+    pub(super) file: Mutex<Option<bool>>,
+    pub(super) has_warned: AtomicBool,
 }
 
 impl Doubt {
+    /// The findings that came before a pass which begins now, or which is resumed.
+    pub(crate) fn before_pass(&self, is_resumed: bool) -> u64 {
+        if is_resumed { self.before_bookmark.load(SeqCst) } else { self.findings() }
+    }
+
     pub(crate) fn findings(&self) -> u64 {
         self.findings.load(SeqCst)
     }

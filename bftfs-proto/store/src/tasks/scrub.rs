@@ -66,7 +66,7 @@ struct Pass {
     /// Since when it has waited for the next repair.
     waits_since: Option<Mono>,
     has_stopped_waiting: bool,
-    /// The findings that came before it, if it reads all packs.
+    /// The findings that came before it began, perhaps in an earlier run.
     settles: u64,
 }
 
@@ -108,7 +108,9 @@ impl Scrubber {
             self.pass = Some(Pass::begin(shared, tier, &(0..=u32::MAX), rate, now.mono)?);
             (self.request, self.due) = (requested, now.mono);
         }
-        shared.store_doubt(tier);
+        let is_resumed = self.pass.is_none() && self.left != (0..=u32::MAX);
+        let resumed = if is_resumed { passes.doubt.before_pass(true) } else { 0 };
+        shared.store_doubt(tier, self.pass.as_ref().map_or(resumed, |pass| pass.settles));
         if passes.doubt.is_open() && self.pass.is_none() {
             self.due = self.due.min(now.mono.after(PATIENCE_NANOS));
         }
@@ -148,7 +150,7 @@ impl Pass {
         rate: u64,
         now: Mono,
     ) -> io::Result<Self> {
-        let settles = if *ids == (0..=u32::MAX) { shared.passes(tier).doubt.findings() } else { 0 };
+        let settles = shared.passes(tier).doubt.before_pass(*ids != (0..=u32::MAX));
         let phase = match tier {
             Tier::Local => Phase::FindLost(shared.appender().entries()?),
             Tier::Cold => Phase::NextPack,

@@ -87,10 +87,77 @@ fn local_damage_is_settled_by_a_whole_local_pass_that_begins_by_itself() {
     let dir = record::memory();
     let rig = filled(dir.path());
     let shared = &rig.store.shared;
-    shared.mark_unread(block(9).digest, &std::io::Error::other("it is rotten"));
+    shared.mark_unread(block(9).digest, &io::Error::other("it is rotten"));
     rig.bucket.asked.lock().clear();
     Bookmark::Reading { next: 1, last: 1 }.write(&shared.disk, NAMES[0], &shared.seal);
     assert_eq!(run(&rig, false), (0, false));
     assert_eq!(shared.passes(Tier::Local).report().passes, 2, "the first was not whole");
     assert!(rig.bucket.asked.lock().is_empty());
+}
+
+/// At the default rate, a pass over a terabyte in a bucket takes twelve days.
+#[test]
+fn doubt_ends_although_the_replica_restarts_during_each_pass() {
+    let dir = record::memory();
+    let mut rig = open(dir.path());
+    rig.write(&mut World::new(), 0..30);
+    rig.store.shared.mark_lost(block(9).digest);
+    assert!(rig.store.blocks().condition(true).needs_scrub);
+    let (mut passes, mut restarts) = (0, 0);
+    while passes < 10 && rig.store.blocks().condition(true).needs_scrub {
+        let shared = rig.store.shared.clone();
+        let mut scrubber = Scrubber::resume(&shared, Tier::Local, Now::default());
+        let is_midway = || match Bookmark::read(&shared.disk, NAMES[0], &shared.seal) {
+            Some(Bookmark::Reading { .. }) => shared.passes(Tier::Local).report().running,
+            _ => false,
+        };
+        // It ends the pass that it finds, and is stopped in the next.
+        let mut owed = u64::from(restarts > 0);
+        'run: for second in 0..100_000 {
+            let now = Now { mono: Mono(second * SECOND), ..Now::default() };
+            while scrubber.step(&shared, now).unwrap() == NextStep::Now {
+                if shared.passes(Tier::Local).report().passes >= owed && is_midway() {
+                    break 'run;
+                }
+            }
+        }
+        scrubber.step(&shared, Now::default()).unwrap();
+        owed = shared.passes(Tier::Local).report().passes;
+        (passes, restarts) = (passes + owed, restarts + 1);
+        drop((scrubber, shared, rig));
+        rig = open(dir.path());
+    }
+    assert!(passes < 10, "still in doubt after {passes} clean passes and {restarts} restarts");
+}
+
+#[test]
+fn doubt_is_stored_when_the_disk_takes_its_file_again() {
+    let dir = record::memory();
+    let mut rig = filled(dir.path());
+    // The file cannot be made for a moment, as on a full disk.
+    let file = rig.store.shared.disk.path("scrub-cold.doubt");
+    std::os::unix::fs::symlink("nowhere/at/all", &file).unwrap();
+    lose_objects(&rig);
+    rig.round();
+    rig.store.shared.store_doubt(Tier::Cold, 0);
+    fs::remove_file(file).unwrap();
+    rig.repair();
+    assert_eq!(run(&rig, false), (0, true));
+    drop(rig);
+    assert_eq!(run(&open(dir.path()), false), (0, true), "six blocks are still lost");
+}
+
+#[test]
+fn a_doubt_about_local_packs_hides_no_damage_of_the_bucket_in_the_stamp() {
+    let dir = record::memory();
+    let mut rig = filled(dir.path());
+    let shared = rig.store.shared.clone();
+    shared.mark_lost(block(9).digest);
+    shared.store_doubt(Tier::Local, 0);
+    // The scrubber of the bucket waits for an answer meanwhile, or an earlier release runs.
+    lose_objects(&rig);
+    rig.round();
+    rig.store.write_index(&shared.appender()).unwrap();
+    drop((rig, shared));
+    assert_eq!(run(&open(dir.path()), false), (0, true), "nine blocks are lost");
 }
