@@ -123,3 +123,13 @@ impl DataError {
         move |source| Self::Io { action, path, source }
     }
 }
+
+/// Whether this is how a file system reports damage. Other errors, such as a missing permission or
+/// a lack of descriptors, say nothing about a file.
+pub fn is_rot(error: &io::Error) -> bool {
+    // The numbers of Linux. None has a kind of its own.
+    const EIO: i32 = 5;
+    const EBADMSG: i32 = 74;
+    const EUCLEAN: i32 = 117;
+    matches!(error.raw_os_error(), Some(EIO | EBADMSG | EUCLEAN))
+}

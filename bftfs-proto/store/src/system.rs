@@ -12,11 +12,8 @@ mod table;
 pub mod temporary;
 mod threads;
 
-use std::io;
 use std::path::Path;
 use std::sync::{Arc, Once};
-
-use rustix::io::Errno;
 
 use crate::disk::Disk;
 use crate::site::Site;
@@ -34,11 +31,4 @@ pub fn disk(dir: &Path) -> Disk {
 pub fn site(dir: &Path) -> Site {
     let (tables, runtime) = (Arc::new(table::Fjall), Arc::new(threads::Threads::new()));
     Site { disk: disk(dir), tables, buckets: None, runtime }
-}
-
-/// Whether this is how a file system reports damage. Other errors, such as a missing permission or
-/// a lack of descriptors, say nothing about a file.
-pub fn is_rot(error: &io::Error) -> bool {
-    Errno::from_io_error(error)
-        .is_some_and(|it| [Errno::IO, Errno::BADMSG, Errno::UCLEAN].contains(&it))
 }
