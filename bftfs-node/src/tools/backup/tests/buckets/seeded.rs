@@ -292,7 +292,7 @@ impl Run {
                 _ if is_intact => "intact",
                 Some(_) => {
                     assert_eq!(self.salvage(name, true, false), Some((3.into(), contents)));
-                    assert!(contents < blocks.values().filter(|it| it.1).count());
+                    assert!(readable.len() < blocks.len(), "contents or an attribute");
                     "salvaged"
                 }
                 None if *faults > 1 => "refused",
