@@ -116,7 +116,7 @@ impl Directory {
             let visit = |digest, _| {
                 let places = packs.places(&digest)?;
                 let mut files = places.iter().map(|place| &packs.all[place.pack].files);
-                is_gone = !files.any(|files| is_newest || files.names.contains(&files.first()));
+                is_gone = !files.any(|files| is_newest || files.has_first());
                 if is_gone { Err(packs.missing(&digest)) } else { Ok(()) }
             };
             match self.read(&name).and_then(|it| packs.each_block(it.root.service, visit)) {

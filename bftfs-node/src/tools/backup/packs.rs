@@ -70,6 +70,11 @@ impl Pack {
         self.files.with_blocks().all(|name| self.faults.iter().any(|(bad, _)| bad == name))
     }
 
+    /// Whether the place has refused the list in this file.
+    pub(super) fn is_refused(&self, name: &str) -> bool {
+        self.faults.iter().any(|(it, why)| it == name && is_unchecked(why))
+    }
+
     fn note(&self, why: &anyhow::Error) {
         if is_unchecked(why) {
             self.refusal.get_or_init(|| format!("{why:#}"));
@@ -149,7 +154,7 @@ impl Packs {
         pack.kind = list.as_ref().map_or(Kind::Contents, List::kind);
         if let Some(list) = fitting {
             pack.size = Some(list.pack_bytes());
-        } else if pack.files.with_blocks().next().is_some() {
+        } else if !pack.files.lacks_blocks() {
             self.rebuild(&pack, list.as_ref())?;
             self.hidden = self.hidden.or_else(|| pack.refusal().map(|_| number));
         }
@@ -168,8 +173,7 @@ impl Packs {
             let is_there = pack.files.read(&self.folder, &place).inspect_err(|it| pack.note(it));
             found.extend(is_there.ok().map(|bytes| (place.digest, at..at + bytes.len())));
         }
-        let is_refused = |name| pack.faults.iter().any(|(it, why)| it == name && is_unchecked(why));
-        for name in pack.files.with_blocks().filter(|name| !is_refused(*name)) {
+        for name in pack.files.with_blocks().filter(|name| !pack.is_refused(name)) {
             match remains::find_blocks(&self.folder, name) {
                 Ok((blocks, has_holes)) if !blocks.is_empty() => {
                     let shown = self.folder.shown(name);

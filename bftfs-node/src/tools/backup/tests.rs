@@ -34,7 +34,7 @@ use tempfile::TempDir;
 
 use super::directory::Directory;
 use super::folder::Access;
-use super::packs::{Kind, Purpose, sentinel};
+use super::packs::{Kind, PackFiles, Purpose, sentinel};
 use super::prune::{Policy, prune};
 use super::restore::{Restore, Restored, restore};
 use super::take::{ReadBlock, Taken, read_pinned, take};
@@ -124,7 +124,7 @@ impl World {
         for block in Difference::new(None, Some(backup.root.service), |it| store(it).ok()) {
             let places = packs.places(&block.digest).unwrap();
             let mut files = places.iter().map(|place| &packs.all[place.pack].files);
-            if !files.any(|files| files.names.contains(&files.first())) {
+            if !files.any(PackFiles::has_first) {
                 writer.add(Kind::Contents, &block.digest, &store(&block.digest).unwrap()).unwrap();
             }
         }

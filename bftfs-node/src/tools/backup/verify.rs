@@ -145,8 +145,7 @@ fn read_all(packs: &Packs, found: &mut Verified) -> anyhow::Result<Scratch<()>> 
                 bar.inc(pack.bytes);
                 continue;
             }
-            let mut is_refused =
-                pack.faults.iter().any(|(it, why)| it == name && is_unchecked(why));
+            let mut is_refused = pack.is_refused(name);
             for place in &places {
                 bar.inc(place.len.into());
                 let Err(why) = read_block(&packs.folder, name, place) else { continue };

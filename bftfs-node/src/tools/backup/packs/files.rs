@@ -61,6 +61,16 @@ impl PackFiles {
         folder.remove_pack(&self.first(), &names)
     }
 
+    /// Whether the file is there that earlier releases know.
+    pub(in crate::tools::backup) fn has_first(&self) -> bool {
+        self.names.iter().any(|name| name.ends_with(PACK))
+    }
+
+    /// Whether only the list is left.
+    pub(in crate::tools::backup) fn lacks_blocks(&self) -> bool {
+        self.with_blocks().next().is_none()
+    }
+
     /// Those that have blocks.
     pub(in crate::tools::backup) fn with_blocks(&self) -> impl Iterator<Item = &str> {
         self.names.iter().map(String::as_str).filter(|name| has_blocks(name))

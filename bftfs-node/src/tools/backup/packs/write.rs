@@ -145,8 +145,8 @@ impl PackWriter {
         files: &PackFiles,
         recheck: bool,
     ) -> io::Result<Option<List>> {
-        let is_pruned = self.has_leftovers && !files.names.contains(&files.first());
-        if is_pruned || files.with_blocks().next().is_none() {
+        let is_pruned = self.has_leftovers && !files.has_first();
+        if is_pruned || files.lacks_blocks() {
             return Ok(None);
         }
         let (list, mut faults) = files.read_list(&self.folder, true);

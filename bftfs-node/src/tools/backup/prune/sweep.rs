@@ -162,13 +162,10 @@ impl<'a> Live<'a> {
                 moved = 0;
             }
         }
-        let staying =
-            (0..all.len()).filter(|it| !all[*it].faults.is_empty() && !sparse.contains(it));
-        for pack in staying
-            .map(|number| &all[number])
-            .filter(|it| !it.is_doubtful() && it.refusal().is_none())
-        {
-            writer.mend(&pack.files, false)?;
+        for (number, pack) in all.iter().enumerate().filter(|(_, it)| !it.faults.is_empty()) {
+            if !sparse.contains(&number) && !pack.is_doubtful() && pack.refusal().is_none() {
+                writer.mend(&pack.files, false)?;
+            }
         }
         folder.sync_names()?;
         let Some(why) = failure else { return Ok(freed) };
@@ -205,5 +202,5 @@ impl<'a> Live<'a> {
 
 /// Whether a pack has a file in which no block was found.
 fn is_unknown(pack: &Pack) -> bool {
-    pack.size.is_none() && pack.bytes == 0 && pack.files.with_blocks().next().is_some()
+    pack.size.is_none() && pack.bytes == 0 && !pack.files.lacks_blocks()
 }
