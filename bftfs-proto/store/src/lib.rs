@@ -7,7 +7,7 @@
 //! |---|---|
 //! | [`device`], [`table`], [`bucket`], [`runtime`] | the traits for the ways out, and for time |
 //! | [`disk`], [`journal`] | files and their frames; the records of votes |
-//! | `layout` | the bytes of packs, lists and superblocks |
+//! | `layout`, [`encryption`] | the bytes of packs, lists and superblocks; encrypted objects |
 //! | `index`, `cold` | what is known of packs and blocks, and when a pack is deleted; the objects |
 //! | `blocks` | reading, appending and counting blocks by digest |
 //! | `tasks` | the steps of cleaner, scrubber, mover, prober and cold readers |
@@ -20,6 +20,7 @@ mod cold;
 pub mod data;
 pub mod device;
 pub mod disk;
+pub mod encryption;
 mod error;
 mod format;
 mod index;
