@@ -23,12 +23,17 @@ const SETTLE_MAX: Duration = Duration::from_hours(7 * 24);
 const SCRUB_BYTES_PER_SECOND: u64 = 1 << 20;
 const SERVER_NAMES: [&str; 8] =
     ["endpoint", "bucket", "access_key", "secret_key", "region", "prefix", "ca", "checksum"];
-const OTHER_NAMES: [&str; 4] = ["directory", "settle", "keep_dead", "scrub_rate"];
+const OTHER_NAMES: [&str; 6] =
+    ["directory", "encrypt", "encryption_key", "settle", "keep_dead", "scrub_rate"];
 
 /// Where cold packs go, and how they are treated there.
 #[derive(Clone, Debug)]
 pub struct ColdSettings {
     pub(super) place: Place,
+    /// Whether cold packs are to be encrypted.
+    pub encrypt: bool,
+    /// The key of backups, as it was written.
+    pub(super) encryption_key: Option<Secret>,
     /// How long a pack stays local after its upload, before its object is read back.
     pub settle: Duration,
     /// How long an object stays after it is no longer needed.
@@ -66,23 +71,33 @@ impl ColdSettings {
     /// an endpoint, a bucket and both keys.
     pub fn load(path: &Path) -> Result<Self> {
         let load = || {
-            let path = path::absolute(path)?;
-            if path.is_dir() {
-                return Ok(Self::defaults(directory(path)?));
-            }
-            let mut bytes = Vec::new();
-            File::open(&path)
-                .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
-                .map_err(|error| unreadable(&error))?;
-            ensure!(bytes.len() as u64 <= FILE_BYTES_MAX, "it is too long for a file of settings");
-            let text = str::from_utf8(&bytes).ok().context("save it as UTF-8")?;
-            let settings = Self::parse(text, path.parent().unwrap_or(&path))?;
-            if let Place::S3(_) = settings.place {
-                warn_if_public(&path);
-            }
+            let settings = Self::read(path)?;
+            ensure!(
+                settings.encrypt || settings.encryption_key.is_none(),
+                "`encryption_key` is for backups: for cold packs, write `encrypt = true`"
+            );
             Ok(settings)
         };
         load().with_context(|| format!("cannot use {} for cold packs", path.display()))
+    }
+
+    /// Reads the settings of cold packs or of backups.
+    pub(super) fn read(path: &Path) -> Result<Self> {
+        let path = path::absolute(path)?;
+        if path.is_dir() {
+            return Ok(Self::defaults(directory(path)?));
+        }
+        let mut bytes = Vec::new();
+        File::open(&path)
+            .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
+            .map_err(|error| unreadable(&error))?;
+        ensure!(bytes.len() as u64 <= FILE_BYTES_MAX, "it is too long for a file of settings");
+        let text = str::from_utf8(&bytes).ok().context("save it as UTF-8")?;
+        let settings = Self::parse(text, path.parent().unwrap_or(&path))?;
+        if matches!(settings.place, Place::S3(_)) || settings.encryption_key.is_some() {
+            warn_if_public(&path);
+        }
+        Ok(settings)
     }
 
     fn defaults(place: Place) -> Self {
@@ -92,6 +107,8 @@ impl ColdSettings {
         };
         Self {
             place,
+            encrypt: false,
+            encryption_key: None,
             settle,
             keep_dead: Duration::ZERO,
             scrub_bytes_per_second: SCRUB_BYTES_PER_SECOND,
@@ -118,6 +135,14 @@ impl ColdSettings {
             },
             None => Place::S3(Box::new(server(&table, base)?)),
         });
+        if let Some(encrypt) = amount(&table, "encrypt") {
+            settings.encrypt = encrypt.parse().ok().context("write `encrypt` as true or false")?;
+        }
+        if table.contains_key("encryption_key") {
+            // Unlike other settings: a template that lacks its value must not turn encryption off.
+            let key = optional(&table, "encryption_key")?.context("`encryption_key` is empty")?;
+            settings.encryption_key = Some(Secret(key.to_owned()));
+        }
         if let Some(settle) = amount(&table, "settle") {
             let settle = TimeKind::WithUnit.parse(&settle).ok().filter(|&time| time <= SETTLE_MAX);
             settings.settle =
