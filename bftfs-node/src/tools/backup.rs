@@ -3,7 +3,7 @@
 //! A backup is a stable checkpoint with the signatures of a quorum, and the blocks of its file
 //! system. The backups in one directory share their blocks. Files there are written once, get their
 //! name when they are durable, and are removed only by `prune`. The directory is `local`, or
-//! `remote` in a bucket.
+//! `remote` in a bucket. With a `key`, its files are `encrypted`.
 
 mod address;
 mod age;
@@ -11,9 +11,11 @@ mod calendar;
 mod catalog;
 mod command;
 mod directory;
+mod encrypted;
 mod extract;
 mod folder;
 mod keeper;
+mod key;
 mod local;
 mod packs;
 mod prune;
@@ -21,6 +23,7 @@ mod prune;
 mod remote;
 mod restore;
 mod salvage;
+mod series;
 mod summary;
 mod take;
 #[cfg(test)]

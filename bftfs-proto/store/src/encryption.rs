@@ -86,11 +86,22 @@ impl ObjectKey {
         plain: &[u8],
         random: impl FnOnce(&mut [u8]) -> Result<(), E>,
     ) -> Result<Vec<u8>, E> {
-        let mut nonces = vec![[0; NONCE_LEN]; plain.len() / UNIT_BYTES + 1];
+        let (full, last) = plain.as_chunks::<UNIT_BYTES>();
+        let units = Vec::from_iter(full.iter().map(|unit| &unit[..]).chain([last]));
+        self.encrypt_units(0, &units, random)
+    }
+
+    /// The same for a part of an object, which begins with its unit number `first`.
+    pub fn encrypt_units<E>(
+        &self,
+        first: u64,
+        units: &[&[u8]],
+        random: impl FnOnce(&mut [u8]) -> Result<(), E>,
+    ) -> Result<Vec<u8>, E> {
+        let mut nonces = vec![[0; NONCE_LEN]; units.len()];
         random(nonces.as_flattened_mut())?;
-        let mut stored = Vec::with_capacity(plain.len() + nonces.len() * OVERHEAD_BYTES);
-        let units = plain.chunks(UNIT_BYTES).chain([&[][..]]);
-        for ((index, nonce), unit) in (0u64..).zip(nonces).zip(units) {
+        let mut stored = Vec::with_capacity(units.len() * STORED_UNIT_BYTES);
+        for ((index, nonce), &unit) in (first..).zip(nonces).zip(units) {
             stored.extend(nonce);
             let at = stored.len();
             stored.extend(unit);

@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context as _, anyhow, bail};
+use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
@@ -74,6 +74,33 @@ pub enum ObjectFailure {
     Refused,
 }
 
+/// The settings of backups: a file like that of `--cold`.
+#[derive(Debug)]
+pub struct BackupSettings(ColdSettings);
+
+impl BackupSettings {
+    /// Reads the file.
+    pub fn load(path: &Path) -> anyhow::Result<Self> {
+        let settings = ColdSettings::read(path)?;
+        ensure!(
+            !settings.encrypt || settings.encryption_key.is_some(),
+            "`encrypt` is for cold packs: for backups, add the line that `bftfs-node backup \
+             new-key` prints"
+        );
+        Ok(Self(settings))
+    }
+
+    /// The directory that they name in place of a bucket.
+    pub fn directory(&self) -> Option<&Path> {
+        if let Place::Directory(path) = &self.0.place { Some(path) } else { None }
+    }
+
+    /// The key, as it is written.
+    pub fn encryption_key(&self) -> Option<&str> {
+        self.0.encryption_key.as_ref().map(|key| key.0.as_str())
+    }
+}
+
 /// The objects in an S3 bucket.
 pub struct S3Objects {
     shown: String,
@@ -83,12 +110,10 @@ pub struct S3Objects {
 }
 
 impl S3Objects {
-    /// Reads a file like that of `--cold`. It does not touch the network.
-    pub fn open(settings: &Path) -> anyhow::Result<Self> {
-        // The outermost context speaks of cold packs.
-        let ColdSettings { place, .. } =
-            ColdSettings::load(settings).map_err(|error| anyhow!("{}", error.root_cause()))?;
-        let Place::S3(server) = &place else { bail!("it has `directory`: name {place} itself") };
+    /// Does not touch the network.
+    pub fn open(settings: &BackupSettings) -> anyhow::Result<Self> {
+        let place = &settings.0.place;
+        let Place::S3(server) = place else { bail!("it names the directory {place}") };
         let bucket = S3::for_backups(server)?;
         let (_running, ended) = oneshot::channel();
         let runtime = start_runtime(ended).context("cannot start the thread for the bucket")?;

@@ -19,10 +19,12 @@ use tracing::warn;
 
 use super::directory::{Directory, Listed};
 use super::folder::Access;
+use super::key::Key;
 use super::packs::Purpose;
 use super::prune::{Policy, Pruned, prune};
 use super::restore::{Restore, restore};
 use super::salvage::salvage;
+use super::series::Series;
 use super::summary::Summary;
 use super::take::{Taken, fresh_checkpoint, previous, take};
 use super::verify::{Verdict, Verified, verify};
@@ -38,8 +40,8 @@ const UNCHECKED: u8 = 2;
 pub(crate) struct Backup {
     #[command(subcommand)]
     command: Option<Command>,
-    /// The directory of backups, which is created if necessary, or a file with the settings of a
-    /// bucket, as for `run --cold`
+    /// The directory of backups, which is created if necessary, or a file of settings, which
+    /// names a bucket or a directory, and may have a key
     #[arg(long, value_name = "DIR", required = true)]
     to: Option<PathBuf>,
     /// The cluster file
@@ -58,6 +60,9 @@ pub(crate) struct Backup {
     /// Read the blocks that the directory has already, and copy damaged ones again
     #[arg(long)]
     recheck: bool,
+    /// Accept another `encryption_key` than the last backup had. Earlier backups keep theirs
+    #[arg(long)]
+    new_series: bool,
     /// After a backup, write its time to this file, for the textfile collector of Prometheus
     #[arg(long, value_name = "FILE")]
     metrics: Option<PathBuf>,
@@ -102,6 +107,8 @@ enum Command {
         #[command(flatten)]
         policy: Policy,
     },
+    /// Print a new key for encrypted backups, as a line for their file of settings
+    NewKey,
     /// List the locks in a bucket, or remove those that killed commands have left
     Unlock {
         /// The file with the settings of the bucket
@@ -118,7 +125,7 @@ enum Command {
 
 #[derive(Args)]
 struct Common {
-    /// The directory of backups, or a file with the settings of their bucket
+    /// The directory of backups, or a file with their settings
     dir: PathBuf,
     /// Print one line of JSON
     #[arg(long)]
@@ -198,6 +205,7 @@ pub(crate) fn run(backup: &Backup) -> anyhow::Result<ExitCode> {
         Some(Command::Lost(chosen)) => return run_salvage(chosen, None),
         Some(Command::Salvage { chosen, out }) => return run_salvage(chosen, Some(out)),
         Some(Command::Prune { common, policy }) => remove(common, policy)?,
+        Some(Command::NewKey) => new_key()?,
         Some(Command::Unlock { file, names, json }) => unlock(file, names, *json)?,
     }
     Ok(ExitCode::SUCCESS)
@@ -218,33 +226,60 @@ fn print_json(report: &impl Serialize) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// What `backup --json` prints.
+#[derive(Serialize)]
+struct Made<'a> {
+    #[serde(flatten)]
+    taken: Taken,
+    /// The id of the key, if the backup is encrypted.
+    key: Option<&'a str>,
+    /// Those that remain beside an encrypted one.
+    plain_backups: Vec<String>,
+}
+
 fn make(options: &Backup, to: &Path) -> anyhow::Result<()> {
     let file = ClusterFile::load(&options.cluster)?;
     let socket = options.socket.clone().unwrap_or_else(|| options.data.join("status.sock"));
     let replica = (options.data.as_path(), socket.as_path());
-    let (dir, backup, taken) = keeper::taking(to, replica, || {
-        let dir = Directory::open(to, Access::Create)?;
+    let series = Series::load(to)?;
+    let (dir, backup, taken, plain_backups) = keeper::taking(&series, replica, || {
+        series.check_key(&options.data, options.new_series)?;
+        let dir = series.open(Access::Create)?;
         let previous = previous(&dir, &file)?;
         let (mut backup, store) = fresh_checkpoint(&file, replica, options.patience)?;
         previous.iter().for_each(|previous| backup.inherit_chain(previous));
+        series.note_key(&options.data)?;
+        let plain_backups = series.plain_backups()?;
         let home = catalog::home(&options.data, &dir.folders.identity).inspect_err(|why| {
             let data = options.data.display();
             warn!("looking for all blocks, because no catalog can be kept in {data}: {why}");
         });
         let taken = take(&dir, &backup, &store, home.ok().as_deref(), options.recheck)?;
-        Ok((dir, backup, taken))
+        Ok((dir, backup, taken, plain_backups))
     })?;
     if let Some(path) = &options.metrics {
         let failed = || format!("the backup was made, but {} cannot be written", path.display());
         write_metrics(path, Duration::from_nanos(backup.root.time.0)).with_context(failed)?;
     }
     if options.json {
-        return print_json(&taken);
+        return print_json(&Made { taken, key: series.id(), plain_backups });
     }
     let Taken { backup: Summary { name, digest, .. }, bytes, written_bytes } = taken;
     let (bytes, written) = (HumanBytes(bytes), HumanBytes(written_bytes));
     println!("backup {name} has {bytes}; {written} were added to {}", dir.folders.shown);
     println!("digest {digest}");
+    Ok(())
+}
+
+fn new_key() -> io::Result<()> {
+    let (id, key) = Key::generate();
+    // The file to which this is appended may end in a comment without a line feed.
+    writeln!(io::stdout(), "\nencryption_key = \"{key}\"")?;
+    eprintln!(
+        "Made the key {id}. Its line belongs in the file of settings.\nKeep a copy of that file \
+         away from this machine and from the backups, as in a password manager or a safe. Without \
+         the key, nobody can read or restore them."
+    );
     Ok(())
 }
 
@@ -349,8 +384,8 @@ fn run_salvage(chosen: &Chosen, archive: Option<&Path>) -> anyhow::Result<ExitCo
 fn remove(common: &Common, policy: &Policy) -> anyhow::Result<()> {
     policy.keep_within.iter().try_for_each(|age| age.confirm(!policy.dry_run && !common.json))?;
     let access = if policy.dry_run { Access::Read } else { Access::Change };
-    let pruned =
-        keeper::pruning(&common.dir, || prune(&Directory::open(&common.dir, access)?, policy))?;
+    let series = Series::load(&common.dir)?;
+    let pruned = keeper::pruning(&series, || prune(&series.open(access)?, policy))?;
     pruned.warnings.iter().for_each(|warning| warn!("{warning}"));
     if common.json {
         return print_json(&pruned);

@@ -4,16 +4,16 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 
-use anyhow::{Context as _, anyhow, ensure};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use bftfs_node_server::certified::Certified;
 use bftfs_proto::codec;
 use serde::Serialize;
 
 use super::folder::{Access, Folders, write_file};
-use super::packs::{PACK_BYTES, PackWriter, Packs, Purpose, sentinel};
+use super::packs::{PackWriter, Packs, Purpose, sentinel};
+use super::series::Series;
 use super::summary::{Summary, name_of};
 use super::unchecked::{Unchecked, any_copy, is_unchecked};
-use super::{address, local, remote};
 
 const MAGIC: [u8; 8] = *b"bftfs-BK";
 const VERSION: u32 = 1;
@@ -39,25 +39,40 @@ pub(super) struct Leftovers {
     pub(super) unchecked: Vec<String>,
 }
 
+/// The name of a backup. A cluster that has gone back uses its batches again, so the time decides.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Ordered {
+    time: String,
+    seq: u64,
+    pub(super) name: String,
+}
+
+/// The backups that have these files, the oldest first.
+pub(super) fn in_order(files: Vec<String>) -> Vec<Ordered> {
+    let parse = |file: String| {
+        let name = file.strip_suffix(COPY).unwrap_or(&file);
+        let (time, seq) = name.split_once('-')?;
+        let is_time = time.bytes().all(|byte| b"0123456789TZ".contains(&byte));
+        let seq = seq.parse().ok().filter(|_| is_time)?;
+        Some(Ordered { time: time.to_owned(), seq, name: name.to_owned() })
+    };
+    Vec::from_iter(files.into_iter().filter_map(parse).collect::<BTreeSet<_>>())
+}
+
 /// An open and locked directory of backups.
 #[derive(Debug)]
 pub(super) struct Directory {
     pub(super) folders: Folders,
     /// Size in bytes at which a new pack is full.
     pub(super) pack_bytes: u64,
+    /// Says that the place has a newer backup, which needs another key or none.
+    pub(super) superseded: Option<String>,
 }
 
 impl Directory {
-    /// `path` is a directory, or a file with the settings of a bucket. Waits for commands that
-    /// cannot run at the same time.
+    /// `path` is a directory, or a file of settings.
     pub(super) fn open(path: &Path, access: Access) -> anyhow::Result<Self> {
-        let folders = if path.is_file() {
-            remote::open(path, access)?
-        } else {
-            address::check(path)?;
-            local::open(path, access)?
-        };
-        Ok(Self { folders, pack_bytes: PACK_BYTES })
+        Series::load(path)?.open(access)
     }
 
     /// Replaces the outcome of reads after an outage, which must not pass for damage.
@@ -66,18 +81,9 @@ impl Directory {
         outcome
     }
 
-    /// The names of the backups, the oldest first. A cluster that has gone back uses its batches
-    /// again, so the time decides.
+    /// The names of the backups, the oldest first.
     pub(super) fn names(&self) -> anyhow::Result<Vec<String>> {
-        let with_order = |file: String| {
-            let name = file.strip_suffix(COPY).unwrap_or(&file);
-            let (time, seq) = name.split_once('-')?;
-            let is_time = time.bytes().all(|byte| b"0123456789TZ".contains(&byte));
-            Some((time.to_owned(), seq.parse::<u64>().ok().filter(|_| is_time)?, name.to_owned()))
-        };
-        let names: BTreeSet<_> =
-            self.folders.backups.names()?.into_iter().filter_map(with_order).collect();
-        Ok(names.into_iter().map(|(_, _, name)| name).collect())
+        Ok(in_order(self.folders.backups.names()?).into_iter().map(|it| it.name).collect())
     }
 
     /// The files that a backup has, as of the last listing.
@@ -89,7 +95,7 @@ impl Directory {
 
     /// Whether an earlier release may have pruned since the last backup, as of the last listing.
     pub(super) fn may_have_leftovers(&self) -> bool {
-        !self.folders.packs.has(&sentinel::files().first())
+        self.folders.packs.key().is_none() && !self.folders.packs.has(&sentinel::files().first())
     }
 
     /// Those of these backups that an earlier release has pruned. It leaves their second files, but
@@ -137,6 +143,18 @@ impl Directory {
         let leftovers = self.leftovers(names, packs)?;
         names.retain(|name| !leftovers.pruned.contains(name));
         Ok(leftovers)
+    }
+
+    /// Fails if the command would choose among backups without seeing the newest.
+    pub(super) fn check_sees_newest(&self) -> anyhow::Result<()> {
+        let Some(why) = &self.superseded else { return Ok(()) };
+        bail!("{why}: give it the settings of that backup, or name the older ones that you mean")
+    }
+
+    /// The backup to take files from: that of this name, or else the newest one in the place.
+    pub(super) fn choose(&self, name: Option<&str>) -> anyhow::Result<String> {
+        name.map_or_else(|| self.check_sees_newest(), |_| Ok(()))?;
+        self.find(name)
     }
 
     /// The backup of this name, or else the newest one.

@@ -48,7 +48,7 @@ pub(super) fn with_signed<T>(
     read: impl FnOnce(&Certified, &Signers) -> anyhow::Result<T>,
 ) -> anyhow::Result<T> {
     let file = ClusterFile::load(signed_by)?;
-    let name = dir.find(name)?;
+    let name = dir.choose(name)?;
     let open = || {
         let backup = dir.read(&name)?;
         let signed = backup.check(&file)?;

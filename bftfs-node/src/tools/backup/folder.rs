@@ -3,9 +3,12 @@
 use std::ffi::OsString;
 use std::fmt::Debug;
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
+
+use super::key::Key;
 
 /// For whoever names a file in place of a directory.
 pub(super) const ARCHIVE: &str = "An archive of `bftfs-node export` is not signed: only \
@@ -21,6 +24,25 @@ pub(super) enum Access {
     Change,
     /// Only adds files, and creates the place if necessary.
     Create,
+}
+
+/// A directory or a bucket.
+pub(super) trait Place: Debug {
+    /// Its name in messages.
+    fn shown(&self) -> String;
+    /// Its name wherever the command runs. Nothing that is stored there can change it.
+    fn address(&self) -> OsString {
+        self.shown().into()
+    }
+    fn directory(&self) -> Option<&Path> {
+        None
+    }
+    /// The files in a folder, which may be missing.
+    fn names(&self, folder: &str) -> anyhow::Result<Vec<String>>;
+    /// Makes an empty file, durably.
+    fn touch(&self, folder: &str, name: &str) -> anyhow::Result<()>;
+    /// Locks the place, and opens the folders whose names begin with `below`.
+    fn open(&self, below: &str, access: Access) -> anyhow::Result<Folders>;
 }
 
 /// An open place, which is locked until this is dropped.
@@ -42,6 +64,10 @@ pub(super) type Folder = Arc<dyn FolderCalls>;
 
 /// Files that are written once, and get their names when they are whole.
 pub(super) trait FolderCalls: Debug + Send + Sync {
+    /// The key with which its files are encrypted.
+    fn key(&self) -> Option<&Key> {
+        None
+    }
     /// The name of a file in messages.
     fn shown(&self, name: &str) -> String;
     /// Sorted. [`Self::stamp`] and [`Self::size`] may answer as of the last such call.
@@ -55,8 +81,8 @@ pub(super) trait FolderCalls: Debug + Send + Sync {
     fn size(&self, name: &str) -> anyhow::Result<u64>;
     /// Reads exactly `len` bytes. [`super::unchecked::is_refusal`] tells what an error means.
     fn read(&self, name: &str, at: u64, len: usize) -> io::Result<Bytes>;
-    /// Begins a file. There is one at a time.
-    fn begin(self: Arc<Self>) -> io::Result<Box<dyn NewFile>>;
+    /// Begins a file. There is one at a time. A folder with a key needs its name now.
+    fn begin(self: Arc<Self>, name: Option<&str>) -> io::Result<Box<dyn NewFile>>;
     fn remove(&self, name: &str) -> io::Result<()>;
     /// Removes the files of the pack of this name.
     fn remove_pack(&self, _pack: &str, files: &[String]) -> io::Result<()> {
@@ -86,7 +112,7 @@ pub(super) trait FolderCalls: Debug + Send + Sync {
 
 /// Writes a whole file, in place of any other of this name.
 pub(super) fn write_file(folder: &Folder, name: &str, bytes: &[u8]) -> io::Result<()> {
-    let mut file = folder.clone().begin()?;
+    let mut file = folder.clone().begin(Some(name))?;
     file.append(bytes)?;
     file.finish(name)
 }

@@ -6,21 +6,23 @@ use std::path::{Path, PathBuf, absolute};
 use rustix::process::geteuid;
 use tracing::warn;
 
+use super::series::Series;
 use crate::tools::owner::{as_owner, owner_can_write};
 
-/// Calls `take` as the replica's user if `dir` is that user's. Nobody else is given the backups,
-/// since they have the files of all users.
+/// Calls `take` as the replica's user if the directory is that user's. Nobody else is given the
+/// backups, since they have the files of all users.
 pub(super) fn taking<T>(
-    dir: &Path,
+    series: &Series,
     (data, socket): (&Path, &Path),
     take: impl FnOnce() -> anyhow::Result<T>,
 ) -> anyhow::Result<T> {
+    let Some(dir) = series.place.directory() else { return take() };
     let whole = absolute(dir)?;
     let nearest = whole.ancestors().find(|it| it.exists()).unwrap_or(dir);
     let Some(user) = other_user(nearest).filter(|user| other_user(data) == Some(*user)) else {
         return take();
     };
-    if is_all_of(dir, user) && owner_can_write(nearest, &[nearest, data, socket]) {
+    if is_all_of(dir, series.id(), user) && owner_can_write(nearest, &[nearest, data, socket]) {
         return as_owner(nearest, take);
     }
     let taken = take()?;
@@ -32,12 +34,13 @@ pub(super) fn taking<T>(
     Ok(taken)
 }
 
-/// Calls `prune` as the user who owns all of `dir`, if there is one.
+/// Calls `prune` as the user who owns all of the directory, if there is one.
 pub(super) fn pruning<T>(
-    dir: &Path,
+    series: &Series,
     prune: impl FnOnce() -> anyhow::Result<T>,
 ) -> anyhow::Result<T> {
-    let is_kept = other_user(dir).is_some_and(|user| is_all_of(dir, user));
+    let Some(dir) = series.place.directory() else { return prune() };
+    let is_kept = other_user(dir).is_some_and(|user| is_all_of(dir, series.id(), user));
     if is_kept && owner_can_write(dir, &[dir]) { as_owner(dir, prune) } else { prune() }
 }
 
@@ -48,9 +51,13 @@ fn other_user(dir: &Path) -> Option<u32> {
 }
 
 /// Earlier releases have left files of root, with which only root can go on.
-fn is_all_of(dir: &Path, user: u32) -> bool {
+fn is_all_of(dir: &Path, key: Option<&str>, user: u32) -> bool {
     let is_own = |path: &PathBuf| path.metadata().ok().is_none_or(|it| it.uid() == user);
-    ["lock", "packs", "backups"].map(|name| dir.join(name)).iter().all(|path| {
-        is_own(path) && path.read_dir().into_iter().flatten().flatten().all(|it| is_own(&it.path()))
-    })
+    let own = dir.join(key.unwrap_or_default());
+    [dir.join("lock"), dir.join("keys"), own.join("packs"), own.join("backups")].iter().all(
+        |path| {
+            is_own(path)
+                && path.read_dir().into_iter().flatten().flatten().all(|it| is_own(&it.path()))
+        },
+    )
 }

@@ -1,9 +1,10 @@
 //! Backups in a directory of this machine, under flock(2).
 
+use std::ffi::OsString;
 use std::fs::{self, File, TryLockError};
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf, absolute};
 use std::sync::Arc;
 
 use anyhow::{Context as _, bail, ensure};
@@ -11,35 +12,68 @@ use bftfs_store::disk::{Disk, DiskFile};
 use bftfs_store::system;
 use bytes::Bytes;
 
-use super::folder::{Access, FolderCalls, Folders, NewFile, Stamp};
+use super::folder::{Access, FolderCalls, Folders, NewFile, Place, Stamp};
 
 /// The name of a file until it is complete and durable.
 const UNFINISHED: &str = "unfinished";
 
-/// Waits for commands that cannot run at the same time.
-pub(super) fn open(path: &Path, access: Access) -> anyhow::Result<Folders> {
-    let [packs, backups] = ["packs", "backups"].map(|name| system::disk(&path.join(name)));
-    if access == Access::Create {
-        packs.make()?;
-        backups.make()?;
+#[derive(Debug)]
+pub(super) struct Local(pub(super) PathBuf);
+
+impl Place for Local {
+    fn shown(&self) -> String {
+        self.0.display().to_string()
     }
-    let shown = path.display();
-    match fs::metadata(backups.dir()) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => bail!(
-            "{shown} is not a directory of backups: name one that `bftfs-node backup --to` has \
-                 written"
-        ),
-        Err(error) => bail!("cannot read {shown}: {error}"),
-        Ok(_) => {}
+
+    fn address(&self) -> OsString {
+        PathBuf::from_iter(absolute(&self.0).as_ref().unwrap_or(&self.0).components()).into()
     }
-    let lock = lock(path, access).with_context(|| format!("cannot lock {shown}"))?;
-    Ok(Folders {
-        shown: shown.to_string(),
-        identity: path.canonicalize().unwrap_or_else(|_| path.to_owned()).into(),
-        backups: Arc::new(backups),
-        packs: Arc::new(packs),
-        _lock: Box::new(lock),
-    })
+
+    fn directory(&self) -> Option<&Path> {
+        Some(&self.0)
+    }
+
+    fn names(&self, folder: &str) -> anyhow::Result<Vec<String>> {
+        let path = self.0.join(folder);
+        match fs::metadata(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+            Err(error) => bail!("cannot read {}: {error}", self.shown()),
+            Ok(_) => system::disk(&path).names(),
+        }
+    }
+
+    fn touch(&self, folder: &str, name: &str) -> anyhow::Result<()> {
+        let disk = system::disk(&self.0.join(folder));
+        disk.make()?;
+        let made = disk.create(name).and_then(|_| disk.sync_names());
+        made.with_context(|| format!("cannot write {}", disk.shown(name)))
+    }
+
+    fn open(&self, below: &str, access: Access) -> anyhow::Result<Folders> {
+        let path = below.strip_suffix('/').map_or_else(|| self.0.clone(), |it| self.0.join(it));
+        let [packs, backups] = ["packs", "backups"].map(|name| system::disk(&path.join(name)));
+        if access == Access::Create {
+            packs.make()?;
+            backups.make()?;
+        }
+        let shown = path.display();
+        match fs::metadata(backups.dir()) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => bail!(
+                "{shown} is not a directory of backups: name one that `bftfs-node backup --to` has \
+                 written, or a file of settings with its `directory` and `encryption_key`"
+            ),
+            Err(error) => bail!("cannot read {shown}: {error}"),
+            Ok(_) => {}
+        }
+        let lock = lock(&self.0, access).with_context(|| format!("cannot lock {shown}"))?;
+        Ok(Folders {
+            shown: shown.to_string(),
+            identity: path.canonicalize().unwrap_or_else(|_| path.clone()).into(),
+            backups: Arc::new(backups),
+            packs: Arc::new(packs),
+            _lock: Box::new(lock),
+        })
+    }
 }
 
 /// NFS locks only files, and exclusively only those that are open for writing.
@@ -98,7 +132,7 @@ impl FolderCalls for Disk {
         Ok(self.open(name)?.read_vec(len, at)?.into())
     }
 
-    fn begin(self: Arc<Self>) -> io::Result<Box<dyn NewFile>> {
+    fn begin(self: Arc<Self>, _: Option<&str>) -> io::Result<Box<dyn NewFile>> {
         self.remove_unfinished()?;
         Ok(Box::new(Unfinished { file: self.create(UNFINISHED)?, disk: self, len: 0 }))
     }

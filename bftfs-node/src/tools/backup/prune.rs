@@ -8,7 +8,7 @@ mod sweep;
 
 use std::time::{Duration, SystemTime};
 
-use anyhow::{anyhow, bail, ensure};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use serde::Serialize;
 
 use self::dates::{Candidate, dated_ahead, keep_both_histories};
@@ -75,6 +75,9 @@ pub(super) fn prune(dir: &Directory, policy: &Policy) -> anyhow::Result<Pruned> 
     }
     removed.extend(leftovers);
     let mut warnings = choose(&mut candidates, policy)?;
+    if candidates.iter().any(|backup| !backup.is_kept && !backup.is_named) {
+        dir.check_sees_newest().context("nothing was removed")?;
+    }
     let mut live = Live::new(&packs, policy.compact);
     for Candidate { name, root, .. } in candidates.iter().rev().filter(|it| it.is_kept) {
         dir.if_reachable(live.keep(*root).map_err(|why| refusal(name, why)))?;

@@ -11,54 +11,83 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context as _, anyhow, ensure};
-use bftfs_node_server::bucket::objects::{ObjectCalls, S3Objects};
+use bftfs_node_server::bucket::objects::{BackupSettings, S3Objects};
+use bytes::Bytes;
 
 use self::doomed::DoomedPacks;
 use self::folder::BucketFolder;
 use self::lock::Lock;
 use self::retry::Retrying;
-use super::folder::{ARCHIVE, Access, Folders};
+use super::folder::{ARCHIVE, Access, Folders, Place};
+use super::local::Local;
 
-fn connect(settings: &Path) -> anyhow::Result<Arc<dyn ObjectCalls>> {
-    let objects = S3Objects::open(settings).map_err(|why| {
-        let path = settings.display();
-        anyhow!("{path} is a file, but no bucket can be opened with it: {why:#}. {ARCHIVE}")
-    })?;
-    Ok(Arc::new(objects))
+/// Reads a file of settings. Returns its place, and its key as it is written.
+pub(super) fn load(path: &Path) -> anyhow::Result<(Box<dyn Place>, Option<String>)> {
+    let settings = read(path)?;
+    let place: Box<dyn Place> = match settings.directory() {
+        Some(directory) => Box::new(Local(directory.to_owned())),
+        None => {
+            let lock = Lock::new(connect(path, &settings)?);
+            lock.release_on_signal().context("cannot handle signals")?;
+            Box::new(lock)
+        }
+    };
+    Ok((place, settings.encryption_key().map(str::to_owned)))
 }
 
-/// Opens and locks the bucket that a file of settings names.
-pub(super) fn open(settings: &Path, access: Access) -> anyhow::Result<Folders> {
-    let lock = Lock::new(Retrying::new(connect(settings)?));
-    lock.release_on_signal().context("cannot handle signals")?;
-    open_with(lock, access)
+fn read(path: &Path) -> anyhow::Result<BackupSettings> {
+    BackupSettings::load(path).map_err(|why| unusable(path, &why))
+}
+
+fn connect(path: &Path, settings: &BackupSettings) -> anyhow::Result<Retrying> {
+    Ok(Retrying::new(Arc::new(S3Objects::open(settings).map_err(|why| unusable(path, &why))?)))
+}
+
+fn unusable(path: &Path, why: &anyhow::Error) -> anyhow::Error {
+    anyhow!("{} is a file, but no bucket can be opened with it: {why:#}. {ARCHIVE}", path.display())
 }
 
 #[cfg(test)]
-pub(super) fn open_objects(
-    objects: Arc<dyn ObjectCalls>,
-    access: Access,
-) -> anyhow::Result<Folders> {
-    open_with(Lock::new(Retrying::new(objects)), access)
+pub(super) fn place_of(
+    objects: Arc<dyn bftfs_node_server::bucket::objects::ObjectCalls>,
+) -> Box<dyn Place> {
+    Box::new(Lock::new(Retrying::new(objects)))
 }
 
-fn open_with(lock: Arc<Lock>, access: Access) -> anyhow::Result<Folders> {
-    let (bucket, shown) = (&lock.bucket, lock.bucket.objects.shown().to_owned());
-    ensure!(
-        access == Access::Create
-            || !bucket.list("backups")?.is_empty()
-            || !bucket.list("packs")?.is_empty(),
-        "there is no backup in {shown}: check `bucket` and `prefix`"
-    );
-    lock.acquire(access).with_context(|| format!("cannot lock {shown}"))?;
-    let writes = matches!(access, Access::Create | Access::Change);
-    let doomed = writes.then(|| DoomedPacks::list(&lock)).transpose()?;
-    let backups = BucketFolder::new(lock.clone(), "backups", None);
-    let packs = BucketFolder::new(lock.clone(), "packs", doomed);
-    Ok(Folders { identity: shown.clone().into(), shown, backups, packs, _lock: Box::new(lock) })
+impl Place for Arc<Lock> {
+    fn shown(&self) -> String {
+        self.bucket.objects.shown().to_owned()
+    }
+
+    fn names(&self, folder: &str) -> anyhow::Result<Vec<String>> {
+        Ok(self.bucket.list(folder)?.into_keys().collect())
+    }
+
+    fn touch(&self, folder: &str, name: &str) -> anyhow::Result<()> {
+        let key = format!("{folder}/{name}");
+        Ok(self.bucket.require(("write", &key), || self.bucket.objects.put(&key, Bytes::new()))?)
+    }
+
+    fn open(&self, below: &str, access: Access) -> anyhow::Result<Folders> {
+        let shown = format!("{}/{below}", self.shown()).trim_end_matches('/').to_owned();
+        let [backups, packs] = ["backups", "packs"].map(|name| format!("{below}{name}"));
+        ensure!(
+            access == Access::Create
+                || !self.names(&backups)?.is_empty()
+                || !self.names(&packs)?.is_empty(),
+            "there is no backup in {shown}: check `bucket`, `prefix` and `encryption_key`"
+        );
+        self.acquire(access).with_context(|| format!("cannot lock {shown}"))?;
+        let writes = matches!(access, Access::Create | Access::Change);
+        let doomed = writes.then(|| DoomedPacks::list(self)).transpose()?;
+        let backups = BucketFolder::new(self.clone(), backups, None);
+        let packs = BucketFolder::new(self.clone(), packs, doomed);
+        let lock = Box::new(self.clone());
+        Ok(Folders { identity: shown.clone().into(), shown, backups, packs, _lock: lock })
+    }
 }
 
 /// Removes these locks, and returns the others.
-pub(super) fn unlock(settings: &Path, names: &[String]) -> anyhow::Result<Vec<String>> {
-    lock::remove(&Retrying::new(connect(settings)?), names)
+pub(super) fn unlock(path: &Path, names: &[String]) -> anyhow::Result<Vec<String>> {
+    lock::remove(&connect(path, &read(path)?)?, names)
 }

@@ -38,7 +38,7 @@ const READ_AHEAD_BLOCKS: usize = 64;
 /// Which backup to restore, and whom to believe.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Restore {
-    /// The directory of backups, or a file with the settings of their bucket
+    /// The directory of backups, or a file with their settings
     #[arg(long, value_name = "DIR")]
     pub(super) from: PathBuf,
     /// The backup. All replicas must start with the same one [default: the newest]
@@ -91,7 +91,7 @@ pub(super) fn restore(
     what.cold.as_deref().map(ColdSettings::load).transpose()?;
     let old = ClusterFile::load(&what.signed_by)?;
     let dir = open()?;
-    let name = dir.find(what.backup.as_deref())?;
+    let name = dir.choose(what.backup.as_deref())?;
     let refused = || format!("backup {name} is not restored");
     let backup = dir.read(&name).with_context(refused)?;
     ensure!(

@@ -206,7 +206,7 @@ pub(super) fn take(
     let (catalog, packs) =
         copied.unwrap_or_else(|| attempt(Catalog::create(&dir.folders.packs, home)?))?;
     let bytes = catalog.bytes();
-    if !has_leftovers {
+    if !has_leftovers && dir.folders.packs.key().is_none() {
         written_bytes += sentinel::mend(&dir.folders.packs, recheck)?;
     }
     written_bytes += dir.add(backup)?;

@@ -5,6 +5,7 @@ mod buckets;
 mod copies;
 mod crashes;
 mod differences;
+mod encryption;
 mod forgeries;
 mod histories;
 mod pruning;
@@ -34,9 +35,12 @@ use tempfile::TempDir;
 
 use super::directory::Directory;
 use super::folder::Access;
+use super::key::Key;
+use super::local::Local;
 use super::packs::{Kind, PackFiles, Purpose, sentinel};
 use super::prune::{Policy, prune};
 use super::restore::{Restore, Restored, restore};
+use super::series::Series;
 use super::take::{ReadBlock, Taken, read_pinned, take};
 use super::verify::{Verified, verify};
 
@@ -47,6 +51,16 @@ const DAY: u64 = 86_400_000_000_000;
 
 fn signer(number: u32) -> Signer {
     Signer::from_seed(&Digest::of(&number.to_le_bytes()).0)
+}
+
+/// The key of the manual's vectors.
+const KEY: &str = "bftfs1-352abb92023b5ed3-\
+                   000102030405060708090a0b0c0d0e0f101112131415161718191a1b1c1d1e1f";
+
+/// Its names and nonces depend only on the seed.
+fn key(seed: u64) -> Key {
+    fastrand::seed(seed);
+    Key { random: fastrand::fill, ..Key::parse(KEY).unwrap() }
 }
 
 /// A cluster of four with one file, of which there is only one store.
@@ -63,6 +77,8 @@ struct World {
     seq: u64,
     time: u64,
     pack_bytes: u64,
+    /// That of its backups in directories.
+    key: Option<Key>,
 }
 
 impl World {
@@ -85,8 +101,9 @@ impl World {
         let mut tree = Tree::new();
         FileSystem::new(1 << 40, 1 << 20).genesis(&mut tree);
         let (first, keys, chain, time) = (file.clone(), [0, 1, 2, 3], Vec::new(), 20_000 * DAY);
+        let (seq, pack_bytes, key) = (0, 1 << 20, None);
         let mut world =
-            Self { dir, first, file, keys, chain, tree, store, seq: 0, time, pack_bytes: 1 << 20 };
+            Self { dir, first, file, keys, chain, tree, store, seq, time, pack_bytes, key };
         let (name, mode, mask, exclusive, truncate) = ("f".into(), 0o644, 0, true, false);
         world.execute(Operation::Create { parent: ROOT, name, mode, mask, exclusive, truncate });
         world
@@ -193,8 +210,12 @@ impl World {
         self.dir.path().join("kept")
     }
 
+    fn series(&self, path: &Path) -> Series {
+        Series { place: Box::new(Local(path.to_owned())), key: self.key.clone() }
+    }
+
     fn open(&self, path: &Path) -> Directory {
-        let mut dir = Directory::open(path, Access::Create).unwrap();
+        let mut dir = self.series(path).open(Access::Create).unwrap();
         dir.pack_bytes = self.pack_bytes;
         dir
     }
@@ -210,7 +231,7 @@ impl World {
 
     /// Restores the newest backup, and removes the result.
     fn restore(&self, trusted: &ClusterFile, accept_former_keys: bool) -> Result<Restored, String> {
-        let dir = Directory::open(&self.backups(), Access::Read).unwrap();
+        let dir = self.series(&self.backups()).open(Access::Read).unwrap();
         self.restore_from(dir, None, trusted, accept_former_keys)
     }
 

@@ -84,3 +84,26 @@ fn each_unit_of_each_attempt_has_a_nonce_of_its_own() {
     assert_eq!(units.map(|unit| &unit[..NONCE_LEN]).collect::<BTreeSet<_>>().len(), 8);
     assert_eq!(key.encrypt(b"text", |_| Err("no randomness")), Err("no randomness"));
 }
+
+/// Python's `cryptography`, and so OpenSSL, has made and decrypted the objects of the manual.
+#[test]
+fn the_vectors_of_the_manual_hold() {
+    let manual = include_str!("../../../../docs/on-disk.md");
+    let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>();
+    let count = |bytes: &mut [u8]| {
+        bytes.iter_mut().zip(0..).for_each(|(byte, number)| *byte = number);
+        Ok::<_, Infallible>(())
+    };
+    let master = MasterKey::new(&std::array::from_fn(|n| n.try_into().unwrap()));
+    let key = master.object("packs/a");
+    let mut found = vec![master.derive("object", b"packs/a").to_vec()];
+    found.push(key.encrypt(b"bftfs", count).unwrap());
+    for len in [4102, 5000] {
+        let stored = key.encrypt(&vec![b'a'; len], count).unwrap();
+        found.push(ring::digest::digest(&ring::digest::SHA256, &stored).as_ref().to_vec());
+    }
+    for bytes in found {
+        let line = format!(" {}\n", hex(&bytes).concat());
+        assert!(manual.contains(&line), "{line}");
+    }
+}

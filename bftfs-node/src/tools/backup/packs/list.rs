@@ -5,7 +5,8 @@
 //! list       for each: digest 32, length 4
 //! count   4  of the blocks
 //! ```
-//! A pack is named by the hash of its list and count, so no byte can change unnoticed.
+//! A pack is named by the hash of its list and count, so no byte can change unnoticed. An
+//! encrypted one has a random name, to which its key is bound, and ends with padding.
 
 use anyhow::{Context as _, ensure};
 use bftfs_fs::salvage::CONTENTS;
@@ -21,6 +22,9 @@ pub(super) const LISTED: usize = 36;
 pub(super) const BLOCKS_MAX: usize = 1 << 18;
 /// Size at which a pack of metadata is full, in bytes. It is held in memory, and read at once.
 pub(super) const METADATA_BYTES: u64 = 8 << 20;
+
+/// In place of a digest, marks an entry for zeros that are no block.
+pub(super) const PADDING: Digest = Digest::ZERO;
 
 pub(super) const DAMAGED: &str = "its list is damaged or was altered";
 
@@ -67,7 +71,7 @@ impl List {
     pub(super) fn read_alone(folder: &Folder, file: &str) -> anyhow::Result<Self> {
         let len = usize::try_from(folder.size(file)?)?;
         ensure!(len <= BLOCKS_MAX * LISTED + 4, DAMAGED);
-        Self::parse(folder.read(file, 0, len)?, file)
+        Self::read(folder, file, 0, len)
     }
 
     /// Reads the end of a file that has the blocks too.
@@ -77,13 +81,15 @@ impl List {
         ensure!(count as usize <= BLOCKS_MAX, DAMAGED);
         let list_len = count as usize * LISTED + 4;
         let end = len.checked_sub(list_len as u64).context(DAMAGED)?;
-        let list = Self::parse(folder.read(file, end, list_len)?, file)?;
+        let list = Self::read(folder, file, end, list_len)?;
         ensure!(list.blocks_bytes == end, DAMAGED);
         Ok(list)
     }
 
-    fn parse(bytes: Bytes, file: &str) -> anyhow::Result<Self> {
-        ensure!(file.starts_with(blake3::hash(&bytes).to_hex().as_str()), DAMAGED);
+    fn read(folder: &Folder, file: &str, at: u64, len: usize) -> anyhow::Result<Self> {
+        let bytes = folder.read(file, at, len)?;
+        let is_named = || file.starts_with(blake3::hash(&bytes).to_hex().as_str());
+        ensure!(folder.key().is_some() || is_named(), DAMAGED);
         let lengths = || bytes.as_chunks().0.iter().map(|entry| parse_entry(entry).1);
         ensure!(lengths().all(|len| len as usize <= MAX_VALUE), DAMAGED);
         Ok(Self { blocks_bytes: lengths().map(u64::from).sum(), bytes })
@@ -103,7 +109,8 @@ impl List {
 
     /// The blocks in their order on the disk.
     pub(in crate::tools::backup) fn places(&self, pack: usize) -> impl Iterator<Item = Place> {
-        self.bytes.as_chunks().0.iter().map(parse_entry).scan(0, move |end, (digest, len)| {
+        let entries = self.bytes.as_chunks().0.iter().map(parse_entry);
+        entries.take_while(|(digest, _)| *digest != PADDING).scan(0, move |end, (digest, len)| {
             let at = std::mem::replace(end, *end + u64::from(len));
             Some(Place { digest, pack, at, len })
         })

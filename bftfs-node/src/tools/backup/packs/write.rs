@@ -7,12 +7,16 @@ use bftfs_state::{Digest, value_digest};
 use tracing::{info, warn};
 
 use super::files::{PackFiles, has_blocks, read_whole};
-use super::list::{BLOCKS_MAX, Kind, LISTED, List, METADATA_BYTES};
+use super::list::{BLOCKS_MAX, Kind, LISTED, List, METADATA_BYTES, PADDING};
 use crate::tools::backup::folder::{Folder, NewFile, write_file};
+use crate::tools::backup::key::Key;
 use crate::tools::backup::unchecked::is_unchecked;
 
 /// Size at which the buffer of contents is written, in bytes.
 const BUFFER_BYTES: usize = 1 << 20;
+/// The blocks of an encrypted pack take a multiple of so many bytes, and of so many entries.
+const PADDED_BYTES: u64 = 16 << 10;
+const PADDED_ENTRIES: u64 = 64;
 
 /// Writes blocks to new packs, which it numbers from 0.
 #[derive(Debug)]
@@ -36,6 +40,8 @@ pub(in crate::tools::backup) struct PackWriter {
 #[derive(Debug, Default)]
 struct Filling {
     number: usize,
+    /// The name of an encrypted pack. Others are named by their lists.
+    name: Option<String>,
     /// The size of its blocks. The first ones are in `file`, and the others in `buffer`.
     len: u64,
     file: Option<Box<dyn NewFile>>,
@@ -52,13 +58,26 @@ impl Filling {
         self.len += u64::from(len);
     }
 
+    /// Hides the exact size and number of the blocks, or a pack would tell the length of a file.
+    fn pad(&mut self) {
+        let lacking = |n: u64, step: u64| {
+            let padded = n.next_multiple_of(step.max(n.next_power_of_two() / 256));
+            usize::try_from(padded - n).expect("it is less than 1 % of a pack")
+        };
+        self.push(&PADDING, &vec![0; lacking(self.len, PADDED_BYTES)]);
+        let entries = lacking((self.list.len() / LISTED) as u64, PADDED_ENTRIES);
+        (0..entries).for_each(|_| self.push(&PADDING, &[]));
+    }
+
     fn list_and_count(&self) -> Vec<u8> {
         let count = u32::try_from(self.list.len() / LISTED).expect("a pack has few blocks");
         [&self.list[..], &count.to_le_bytes()].concat()
     }
 
     fn flush(&mut self, folder: &Folder) -> io::Result<Box<dyn NewFile>> {
-        let mut file = self.file.take().map_or_else(|| folder.clone().begin(), Ok)?;
+        let name = self.name.as_ref().map(|name| PackFiles::whole(name, Kind::Contents).first());
+        let begin = || folder.clone().begin(name.as_deref());
+        let mut file = self.file.take().map_or_else(begin, Ok)?;
         file.append(&self.buffer)?;
         Ok(file)
     }
@@ -79,7 +98,8 @@ impl PackWriter {
         bytes: &[u8],
     ) -> io::Result<(usize, u64)> {
         let pack = self.filling[kind as usize].get_or_insert_with(|| {
-            let mut pack = Filling { number: self.begun, ..Filling::default() };
+            let name = self.folder.key().map(Key::new_pack_name);
+            let mut pack = Filling { number: self.begun, name, ..Filling::default() };
             self.begun += 1;
             if kind == Kind::Metadata {
                 pack.push(&value_digest(&[]), &[]);
@@ -112,6 +132,10 @@ impl PackWriter {
     fn complete(&mut self, kind: Kind) -> io::Result<()> {
         let Some(mut pack) = self.filling[kind as usize].take() else { return Ok(()) };
         let (list, hash) = loop {
+            if let Some(name) = pack.name.clone() {
+                pack.pad();
+                break (pack.list_and_count(), name);
+            }
             let list = pack.list_and_count();
             let hash = blake3::hash(&list).to_string();
             if !self.folder.is_doomed(&PackFiles::whole(&hash, kind).first())
@@ -188,6 +212,7 @@ impl PackWriter {
             for place in list.places(0) {
                 bytes.extend_from_slice(&files.read(&self.folder, &place).ok()?);
             }
+            bytes.resize(list.blocks_bytes.try_into().ok()?, 0);
         }
         bytes.extend_from_slice(&list.bytes);
         Some(bytes)

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use anyhow::anyhow;
 
-use super::folder::{ARCHIVE, Access, Folders};
+use super::folder::{ARCHIVE, Place};
 
 fn refusal(settings: &Path) -> anyhow::Error {
     anyhow!(
@@ -14,7 +14,7 @@ fn refusal(settings: &Path) -> anyhow::Error {
     )
 }
 
-pub(super) fn open(settings: &Path, _: Access) -> anyhow::Result<Folders> {
+pub(super) fn load(settings: &Path) -> anyhow::Result<(Box<dyn Place>, Option<String>)> {
     Err(refusal(settings))
 }
 

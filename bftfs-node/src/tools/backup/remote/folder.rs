@@ -17,7 +17,7 @@ use crate::tools::backup::folder::{FolderCalls, NewFile, Stamp};
 #[derive(Debug)]
 pub(super) struct BucketFolder {
     lock: Arc<Lock>,
-    name: &'static str,
+    name: String,
     /// The last listing, with this command's changes since.
     known: Mutex<BTreeMap<String, Stamp>>,
     ahead: Mutex<Ahead>,
@@ -26,27 +26,23 @@ pub(super) struct BucketFolder {
 }
 
 impl BucketFolder {
-    pub(super) fn new(
-        lock: Arc<Lock>,
-        name: &'static str,
-        doomed: Option<DoomedPacks>,
-    ) -> Arc<Self> {
+    pub(super) fn new(lock: Arc<Lock>, name: String, doomed: Option<DoomedPacks>) -> Arc<Self> {
         Arc::new(Self { lock, name, known: Mutex::default(), ahead: Mutex::default(), doomed })
     }
 
-    fn key(&self, name: &str) -> String {
+    fn object(&self, name: &str) -> String {
         format!("{}/{name}", self.name)
     }
 }
 
 impl FolderCalls for BucketFolder {
     fn shown(&self, name: &str) -> String {
-        format!("{}/{}", self.lock.bucket.objects.shown(), self.key(name))
+        format!("{}/{}", self.lock.bucket.objects.shown(), self.object(name))
     }
 
     fn names(&self) -> anyhow::Result<Vec<String>> {
         let mut known = self.known.lock();
-        *known = self.lock.bucket.list(self.name)?;
+        *known = self.lock.bucket.list(&self.name)?;
         Ok(known.keys().cloned().collect())
     }
 
@@ -64,7 +60,7 @@ impl FolderCalls for BucketFolder {
         if let Some(bytes) = if len == 0 { Some(Bytes::new()) } else { ahead.get(name, &wanted) } {
             return Ok(bytes);
         }
-        let (bucket, key) = (&self.lock.bucket, self.key(name));
+        let (bucket, key) = (&self.lock.bucket, self.object(name));
         let size = self.size(name).map_err(io::Error::other)?;
         if wanted.end > size {
             return Err(io::Error::other("it is cut off"));
@@ -83,12 +79,12 @@ impl FolderCalls for BucketFolder {
         Ok(ahead.get(name, &wanted).expect("the newest piece stays"))
     }
 
-    fn begin(self: Arc<Self>) -> io::Result<Box<dyn NewFile>> {
+    fn begin(self: Arc<Self>, _: Option<&str>) -> io::Result<Box<dyn NewFile>> {
         Ok(Box::new(Upload { folder: self, bytes: Vec::new() }))
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        let key = self.key(name);
+        let key = self.object(name);
         self.known.lock().remove(name);
         let delete = || self.lock.bucket.objects.delete(&key);
         self.lock.change(("delete", &key), delete).map_err(io::Error::other)
@@ -99,7 +95,7 @@ impl FolderCalls for BucketFolder {
         for file in files {
             self.known.lock().remove(file);
         }
-        let keys: Vec<_> = files.iter().map(|file| self.key(file)).collect();
+        let keys: Vec<_> = files.iter().map(|file| self.object(file)).collect();
         doomed.delete(&self.lock, pack, &keys).map_err(io::Error::other)
     }
 
@@ -119,7 +115,7 @@ impl FolderCalls for BucketFolder {
 
     fn confirm_names(&self) -> io::Result<()> {
         let mut known = self.known.lock();
-        let present = self.lock.bucket.list(self.name).map_err(io::Error::other)?;
+        let present = self.lock.bucket.list(&self.name).map_err(io::Error::other)?;
         let mut trusted = known.keys().filter(|name| !self.is_doomed(name));
         if let Some(gone) = trusted.find(|name| !present.contains_key(*name)) {
             return Err(io::Error::other(format!(
@@ -160,7 +156,7 @@ impl NewFile for Upload {
 
     fn finish(self: Box<Self>, name: &str) -> io::Result<()> {
         let (folder, bytes) = (self.folder, Bytes::from(self.bytes));
-        let key = folder.key(name);
+        let key = folder.object(name);
         let put = || folder.lock.bucket.objects.put(&key, bytes.clone());
         folder.lock.change(("write", &key), put).map_err(io::Error::other)?;
         folder.known.lock().insert(name.to_owned(), (bytes.len() as u64, 0, 0));

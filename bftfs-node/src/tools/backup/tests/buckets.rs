@@ -68,7 +68,16 @@ fn scene() -> (World, Memory, Job) {
 }
 
 fn scene_with(pack_bytes: u64) -> (World, Memory, Job) {
-    let (mut world, bucket) = (World::new(), Memory::new(pack_bytes));
+    scene_in(Memory::new(pack_bytes))
+}
+
+/// The same scene, plain and encrypted.
+fn scenes() -> [(World, Memory, Job); 2] {
+    [scene(), scene_in(Memory { key: Some(key(1)), ..Memory::new(2000) })]
+}
+
+fn scene_in(bucket: Memory) -> (World, Memory, Job) {
+    let mut world = World::new();
     let [first, second, third] = [[1, 2, 3, 4], [1, 5, 3, 6], [7, 2, 3, 4]].map(|contents| {
         for (offset, byte) in (0..).step_by(BLOCK).zip(contents) {
             let data = vec![byte; 1000].into();
@@ -88,7 +97,10 @@ fn assert_intact(world: &World, bucket: &Memory, step: usize) {
 
 #[test]
 fn a_command_that_is_cut_off_at_any_request_harms_no_backup() {
-    let (world, bucket, backup) = scene();
+    scenes().into_iter().for_each(cut_off_at_each_request);
+}
+
+fn cut_off_at_each_request((world, bucket, backup): (World, Memory, Job)) {
     for job in [backup, Job::Prune] {
         // The last request only removes the lock.
         for step in 0..job.steps(&bucket) - 1 {
@@ -208,7 +220,10 @@ fn passing_errors_are_retried_after_growing_pauses() {
 
 #[test]
 fn an_outage_at_any_request_gives_no_verdict() {
-    let (world, bucket, _) = scene();
+    scenes().into_iter().for_each(verify_in_each_outage);
+}
+
+fn verify_in_each_outage((world, bucket, _): (World, Memory, Job)) {
     let bucket = bucket.copy();
     assert_intact(&world, &bucket, 0);
     let steps = bucket.requests.lock().len();

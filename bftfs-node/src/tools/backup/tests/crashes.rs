@@ -5,8 +5,8 @@ use bftfs_store::system::record::{Disks, Fate};
 use super::*;
 
 /// Three backups in many small packs, each of which has blocks that the last one needs.
-fn world() -> (World, Vec<String>) {
-    let mut world = World { pack_bytes: 4000, ..World::new() };
+fn world(key: Option<Key>) -> (World, Vec<String>) {
+    let mut world = World { pack_bytes: 4000, key, ..World::new() };
     let mut back_up = |step| {
         (0..16).step_by(step).for_each(|block| world.write(block, 1000));
         world.back_up().backup.name
@@ -45,6 +45,10 @@ fn interrupt(world: &World, kept: &[String], command: impl Fn(&Directory)) -> Ve
             command(&world.open(copy.path()));
             assert!(world.verify(copy.path()).is_intact(), "again after step {step}, {fate:?}");
             assert_eq!(world.open(copy.path()).names().unwrap(), wanted);
+            // An encrypted pack has a new name each time, so a list whose pack was lost is left.
+            if world.key.is_some() {
+                prune(&world.open(copy.path()), &Policy::default()).unwrap();
+            }
             let left: usize = record::files(copy.path()).values().map(Vec::len).sum();
             assert!(left as u64 <= size + 100, "{left} of {size} after step {step}, {fate:?}");
         }
@@ -56,17 +60,19 @@ fn interrupt(world: &World, kept: &[String], command: impl Fn(&Directory)) -> Ve
 
 #[test]
 fn an_interrupted_backup_harms_no_earlier_one() {
-    let (mut world, names) = world();
-    (0..16).for_each(|block| world.write(block, 1000));
-    let (backup, store) = (world.checkpoint(), world.pin());
-    let back_up = |dir: &Directory| drop(take(dir, &backup, &store, None, false).unwrap());
-    assert_eq!(interrupt(&world, &names, back_up), [3, 4]);
+    for (mut world, names) in [None, Some(key(1))].map(world) {
+        (0..16).for_each(|block| world.write(block, 1000));
+        let (backup, store) = (world.checkpoint(), world.pin());
+        let back_up = |dir: &Directory| drop(take(dir, &backup, &store, None, false).unwrap());
+        assert_eq!(interrupt(&world, &names, back_up), [3, 4]);
+    }
 }
 
 #[test]
 fn an_interrupted_prune_harms_no_backup_that_is_left() {
-    let (world, names) = world();
-    let policy = Policy { keep: Some(1), compact: true, ..Policy::default() };
-    let remove = |dir: &Directory| drop(prune(dir, &policy).unwrap());
-    assert_eq!(interrupt(&world, &names[2..], remove), [1, 2, 3]);
+    for (world, names) in [None, Some(key(1))].map(world) {
+        let policy = Policy { keep: Some(1), compact: true, ..Policy::default() };
+        let remove = |dir: &Directory| drop(prune(dir, &policy).unwrap());
+        assert_eq!(interrupt(&world, &names[2..], remove), [1, 2, 3]);
+    }
 }

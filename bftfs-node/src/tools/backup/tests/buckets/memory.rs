@@ -12,8 +12,10 @@ use parking_lot::Mutex;
 
 use crate::tools::backup::directory::Directory;
 use crate::tools::backup::folder::Access;
+use crate::tools::backup::key::Key;
 use crate::tools::backup::packs::sentinel;
-use crate::tools::backup::remote::open_objects;
+use crate::tools::backup::remote::place_of;
+use crate::tools::backup::series::Series;
 
 const LISTED_MAX: usize = 3;
 
@@ -31,6 +33,8 @@ pub(super) struct Memory {
     pub(super) requests: Arc<Mutex<Vec<Request>>>,
     pub(super) pauses: Arc<Mutex<Vec<Duration>>>,
     pub(super) pack_bytes: u64,
+    /// That of the commands.
+    pub(super) key: Option<Key>,
 }
 
 impl Memory {
@@ -39,11 +43,17 @@ impl Memory {
     }
 
     pub(super) fn copy(&self) -> Self {
-        Self { objects: Arc::new(self.objects.lock().clone().into()), ..Self::new(self.pack_bytes) }
+        let objects = Arc::new(self.objects.lock().clone().into());
+        Self { objects, key: self.key.clone(), ..Self::new(self.pack_bytes) }
     }
 
+    /// The names that begin so, at the top or in the folder of the key.
     pub(super) fn keys(&self, prefix: &str) -> Vec<String> {
-        self.objects.lock().keys().filter(|key| key.starts_with(prefix)).cloned().collect()
+        let below = self.key.as_ref().map(|key| format!("{}/{prefix}", key.id));
+        let begins = |key: &&String| {
+            key.starts_with(prefix) || below.as_ref().is_some_and(|below| key.starts_with(below))
+        };
+        self.objects.lock().keys().filter(begins).cloned().collect()
     }
 
     /// The packs of contents.
@@ -71,10 +81,8 @@ impl Memory {
         before: impl Fn(usize, &Request) -> Option<ObjectFailure> + Send + Sync + 'static,
     ) -> anyhow::Result<Directory> {
         let link = Link { bucket: self.clone(), before, count: Mutex::new(0) };
-        Ok(Directory {
-            folders: open_objects(Arc::new(link), access)?,
-            pack_bytes: self.pack_bytes,
-        })
+        let series = Series { place: place_of(Arc::new(link)), key: self.key.clone() };
+        Ok(Directory { pack_bytes: self.pack_bytes, ..series.open(access)? })
     }
 }
 

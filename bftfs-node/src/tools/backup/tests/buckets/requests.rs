@@ -42,7 +42,7 @@ fn prune_and_extract_read_no_contents_and_make_few_requests_for_each_pack() {
 }
 
 fn reads_of_packs(bucket: &Memory) -> usize {
-    let is_read = |it: &&_| matches!(it, Request::Get(name, _) if name.starts_with("packs/"));
+    let is_read = |it: &&_| matches!(it, Request::Get(name, _) if name.contains("packs/"));
     bucket.requests.lock().iter().filter(is_read).count()
 }
 
@@ -58,6 +58,24 @@ fn prune_makes_few_requests_for_a_pack_that_it_writes_anew() {
     prune(&bucket.open(Access::Change).unwrap(), &policy).unwrap();
     let reads = reads_of_packs(&bucket);
     assert!(reads <= 4 * packs + 1, "{reads} reads for {packs} packs");
+}
+
+#[test]
+fn encryption_costs_no_read_and_a_fiftieth_of_the_bytes() {
+    let mut world = World::new();
+    (0..600).for_each(|block| world.write(block, BLOCK));
+    let job = Job::backup(&mut world);
+    let [plain, encrypted] = [None, Some(key(1))].map(|key| {
+        let bucket = Memory { key, ..Memory::new(64 << 20) };
+        job.run(&bucket).unwrap();
+        let bytes = bucket.objects.lock().values().map(Bytes::len).sum();
+        let bucket = bucket.copy();
+        world.restore_from(bucket.open(Access::Read).unwrap(), None, &world.first, false).unwrap();
+        assert_intact(&world, &bucket, 0);
+        [bytes, reads_of_packs(&bucket)]
+    });
+    assert!(encrypted[0] * 100 <= plain[0] * 102, "{encrypted:?} for {plain:?}");
+    assert!(encrypted[1] <= plain[1], "{encrypted:?} for {plain:?}");
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Random jobs on a bucket that loses, cuts, spoils and refuses objects, and kills the jobs.
 //!
 //! The checker knows the bytes of each backup's blocks, and searches the objects for them. It reads
-//! no list.
+//! no list. Of an encrypted object it searches the units that are unharmed.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -10,6 +10,7 @@ use std::process::ExitCode;
 use bftfs_state::value_digest;
 use fastrand::Rng;
 use parking_lot::Mutex;
+use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 
 use super::*;
 use crate::tools::archive::Reader;
@@ -48,13 +49,14 @@ struct Run {
 }
 
 impl Run {
-    fn new(seed: u64) -> Self {
+    fn new(seed: u64, key: Option<Key>) -> Self {
         let mut random = Rng::with_seed(seed);
-        let bucket = Memory::new(random.choice([1500, 5000, 20_000, u64::MAX]).unwrap());
+        let pack_bytes = random.choice([1500, 5000, 20_000, u64::MAX]).unwrap();
+        let bucket = Memory { key, ..Memory::new(pack_bytes) };
         let (failures, known, contents, seen) = Default::default();
         let mut run = Self { random, world: World::new(), bucket, failures, known, contents, seen };
         run.change(40);
-        if run.random.u8(..4) == 0 {
+        if run.random.u8(..4) == 0 && run.bucket.key.is_none() {
             let name = run.world.back_up_mixed(&run.bucket.open(Access::Create).unwrap());
             run.know(name, u32::MAX);
         }
@@ -129,7 +131,33 @@ impl Run {
 
     fn names(&self) -> BTreeSet<String> {
         let names = self.bucket.keys("backups/").into_iter();
-        names.map(|key| key["backups/".len()..].replace(".copy", "")).collect()
+        names.map(|key| key.rsplit('/').next().unwrap().replace(".copy", "")).collect()
+    }
+
+    /// The parts of an object's plaintext that are left.
+    fn unharmed(&self, name: &str, bytes: &[u8], broken: &Range<u64>) -> Vec<Vec<u8>> {
+        let [start, end] = [broken.start, broken.end].map(|at| usize::try_from(at).unwrap());
+        let Some(key) = &self.bucket.key else {
+            return bytes.get(..start).map_or(vec![bytes.to_vec()], |head| {
+                vec![head.to_vec(), bytes.get(end..).unwrap_or_default().to_vec()]
+            });
+        };
+        let key = key.master.derive("object", name.split_once('/').unwrap().1.as_bytes());
+        let key = LessSafeKey::new(UnboundKey::new(&AES_256_GCM, &key).unwrap());
+        let mut parts = vec![Vec::new()];
+        for (number, unit) in bytes.chunks(4130).enumerate() {
+            let is_apart = number * 4130 + unit.len() <= start || end <= number * 4130;
+            let opened = unit.split_first_chunk().filter(|_| is_apart).and_then(|(nonce, rest)| {
+                let (nonce, mut rest) = (Nonce::assume_unique_for_key(*nonce), rest.to_vec());
+                let number = Aad::from((number as u64).to_be_bytes());
+                Some(key.open_in_place(nonce, number, &mut rest).ok()?.to_vec())
+            });
+            match opened {
+                Some(plain) => parts.last_mut().unwrap().extend(plain),
+                None => parts.push(Vec::new()),
+            }
+        }
+        parts
     }
 
     /// The blocks of a backup that an object still has, also if that is refused.
@@ -141,13 +169,15 @@ impl Run {
         }
         let mut left = BTreeSet::new();
         for (key, bytes) in &*objects {
-            let (bytes, broken) =
-                (&bytes[..], failures.broken.get(key).cloned().unwrap_or_default());
-            for at in 0..bytes.len().saturating_sub(30) {
-                for (digest, block) in &by_start[usize::from(bytes[at] ^ bytes[at + 30])] {
-                    let is_apart =
-                        (at + block.len()) as u64 <= broken.start || broken.end <= at as u64;
-                    left.extend((is_apart && bytes[at..].starts_with(block)).then_some(**digest));
+            let broken = failures.broken.get(key).cloned().unwrap_or_default();
+            for bytes in self.unharmed(key, bytes, &broken) {
+                // No block has so many zeros, and padding has.
+                for at in
+                    (0..bytes.len().saturating_sub(30)).filter(|at| bytes[*at..][..30] != [0; 30])
+                {
+                    for (digest, block) in &by_start[usize::from(bytes[at] ^ bytes[at + 30])] {
+                        left.extend(bytes[at..].starts_with(block).then_some(**digest));
+                    }
                 }
             }
         }
@@ -183,7 +213,7 @@ impl Run {
         println!("prune {policy:?}");
         let restorable: BTreeMap<_, _> = before.iter().map(|it| (it, self.readable(it))).collect();
         let mut refused: Vec<_> = self.failures.lock().refused.keys().cloned().collect();
-        refused.retain(|key| key.starts_with("packs/") && !self.bucket.keys(key).is_empty());
+        refused.retain(|key| key.contains("packs/") && !self.bucket.keys(key).is_empty());
         let outcome = self.job(Access::Change, |dir| prune(dir, &policy).map(drop));
         println!("{outcome:?}");
         assert!(self.seen.contains("fault") || outcome.as_ref().is_none_or(Result::is_ok));
@@ -219,7 +249,11 @@ impl Run {
         let Some(key) = self.random.choice(keys) else { return };
         let (mut objects, mut failures) = (self.bucket.objects.lock(), self.failures.lock());
         let mut bytes = objects[&key].to_vec();
-        let start = self.random.usize(..bytes.len().max(1));
+        let mut start = self.random.usize(..bytes.len().max(1));
+        // Most of a small encrypted pack is padding.
+        if self.bucket.key.is_some() && self.random.bool() {
+            start %= 5000;
+        }
         let end = bytes.len().min(start + self.random.usize(1..3000));
         let fault = self.random.u8(..6);
         println!("fault {fault} in {start}..{end} of the {} bytes of {key}", bytes.len());
@@ -319,12 +353,12 @@ impl Run {
 }
 
 /// Runs so many seeds, which depend on `BFTFS_SEED`. Returns what was seen.
-fn run_seeds(count: u64) -> BTreeSet<&'static str> {
+fn run_seeds(count: u64, is_encrypted: bool) -> BTreeSet<&'static str> {
     let first: u64 = std::env::var("BFTFS_SEED").map_or(1, |it| it.parse().expect("a number"));
     let seen = (0..count).flat_map(|number| {
         let seed = first.wrapping_mul(1 << 20).wrapping_add(number);
         println!("seed {seed}");
-        let mut run = Run::new(seed);
+        let mut run = Run::new(seed, is_encrypted.then(|| key(seed)));
         (0..STEPS).for_each(|_| run.step());
         run.seen
     });
@@ -333,14 +367,22 @@ fn run_seeds(count: u64) -> BTreeSet<&'static str> {
 
 #[test]
 fn commands_say_what_restores_whatever_fails() {
-    let seen = run_seeds(12);
+    let seen = run_seeds(12, false);
+    assert!(["intact", "salvaged", "pruned"].iter().all(|it| seen.contains(it)), "{seen:?}");
+}
+
+#[test]
+fn commands_say_what_restores_whatever_fails_in_encrypted_backups() {
+    let seen = run_seeds(12, true);
     assert!(["intact", "salvaged", "pruned"].iter().all(|it| seen.contains(it)), "{seen:?}");
 }
 
 mod long {
     #[test]
     fn commands_say_what_restores_whatever_fails() {
-        let seen = super::run_seeds(100);
-        assert!(seen.contains("skipped") && seen.contains("refused"), "{seen:?}");
+        for is_encrypted in [false, true] {
+            let seen = super::run_seeds(100, is_encrypted);
+            assert!(seen.contains("skipped") && seen.contains("refused"), "{seen:?}");
+        }
     }
 }
