@@ -37,38 +37,8 @@ fn on_a_mount(script: &str) {
 /// The fixture is never made again: receipts outlive releases.
 #[test]
 fn the_kept_receipt_is_accepted_and_no_change_of_it() -> Result<()> {
-    let script = r#"
-        check() {
-            "$PACKAGE"/../bftfs-check-receipt signers "${needed-2}" "$(<id)" receipt "copy${end-}"
-        }
-        fresh() { cd "$(mktemp -dp .)"; tar xf "$PACKAGE"/tests/e2e/receipt-1.tar.gz; }
-        after() (fresh; eval "$1"; fails "$2" check)
-        (fresh; [[ $(check) == 'time 2'*$'Z\ntree /audit/case\\x2017\nsigned by east north' ]])
-        after 'echo First >copy/log' "other contents: './log: FAILED'"
-        after 'mv copy/log copy/log2' "other names, types or sizes: 'f 6 ./log'"
-        after $': >copy/\e' 'f 0 ./\E'
-        after 'rmdir copy/empty' 'd ./empty'
-        after 'ln -sf log copy/link' 'l ./link//'
-        after 'mv copy/log .; ln -s ../log copy' 'other names'
-        for list in entries SHA256SUMS authors; do
-            after "echo >>receipt/$list" "a list was changed: '$list"
-        done
-        after 'sed -i 3s/2/1/ receipt/statement' '0 of 2'
-        after 'cp receipt/{east,north}.sig' '1 of 2'
-        after 'truncate -s 2M receipt/east.sig' '1 of 2'
-        after 'sed -i s/^north/east/ signers' '1 of 2'
-        after 'sed -i "1{p;s/^east/west/}" signers' 'listed twice'
-        after 'echo 00 >id' 'another format or cluster'
-        after needed=3 '2 of 3'
-        after needed=0 usage
-        after end=/log 'COPY-DIR is not a directory'
-        (fresh; mkdir $'copy\n'; end=$'\n' fails 'other names' check)
-        (fresh; echo >>signers; sed -i 's/$/\r/; 1s/^/\xef\xbb\xbf/' signers; check)
-        broken='ssh-keygen() { echo broken >&2; false; }; export -f ssh-keygen'
-        after "$broken" "east.sig: 'broken'"
-        (fresh; eval "$broken"; check || status=$?; [[ $status == 2 ]])
-    "#;
     let (_alone, dir) = alone();
+    let script = r#". "$PACKAGE"/tests/e2e/checker.sh"#;
     run_script(Command::new("bash").current_dir(dir.path()).env("PACKAGE", PACKAGE), script)
 }
 
