@@ -182,7 +182,7 @@ pub(crate) fn run(admin: Admin) -> anyhow::Result<ExitCode> {
         Command::Authors { file, snapshot } => {
             authors::authors(session, &file.path, snapshot.as_deref(), json)
         }
-        Command::Hold(it) => change_history(session, &HistoryChange::Hold { path: it.path }),
+        Command::Hold(it) => retention::hold(session, it.path),
         Command::Release(it) => change_history(session, &HistoryChange::Release { path: it.path }),
         Command::Erase(it) => retention::erase(session, it.path),
     };

@@ -1,4 +1,4 @@
-//! `bftfs-node admin retain`, `retained` and `erase`.
+//! `bftfs-node admin retain`, `retained`, `hold` and `erase`.
 
 use anyhow::bail;
 use bftfs_fs::history::{HistoryChange, HistoryQuestion};
@@ -24,6 +24,24 @@ pub(super) fn retain(session: &Session, retain: Retain) -> anyhow::Result<()> {
             }
         },
     )
+}
+
+/// Warns first, so that an administrator whose request has to wait learns it too.
+pub(super) fn hold(session: &Session, path: Bytes) -> anyhow::Result<()> {
+    let find = |path| session.send(Operation::AskHistory(HistoryQuestion::Find { path }));
+    let top = path.slice(..path.iter().position(|&byte| byte == b'/').unwrap_or(path.len()));
+    if let Ok(Response::Attributes(file)) = find(path.clone())?
+        && file.kind == FileType::Directory
+        && let Ok(Response::Attributes(top)) = find(top)?
+        && let Some(retention) = session.retention()?
+        && retention.terms.iter().any(|(ino, terms)| *ino == top.ino && terms.grace_secs > 0)
+    {
+        eprintln!(
+            "warning: new files below a hold get no grace, so uploads that rename or rewrite \
+             them fail, and can leave temporary files. Use `rsync --inplace` there"
+        );
+    }
+    change_history(session, &HistoryChange::Hold { path })
 }
 
 /// Others approve the inode too, since a path can come to stand for another file.
