@@ -88,3 +88,34 @@ fn a_wrong_map_is_refused() -> anyhow::Result<()> {
     }
     Ok(())
 }
+
+#[test]
+fn a_group_that_both_organisations_map_keeps_its_access_through_edits() {
+    const EDITS: &str = r#"
+        as() { setpriv --reuid 1000 --regid 1000 --groups 70000 "$@"; }
+        install -d -m 700 -o 101000 -g 101000 plain/study; setfacl -m g:300000:rwx plain/study
+        as bash -ec 'cd east/study; umask 077; echo one >f; setfacl -m g:70000:r f
+            sed -i s/one/two/ f; cp -p f g'
+        [[ $(as cat west/study/{f,g}) == $'two\ntwo' ]]
+    "#;
+    let clients = ["dev", "east", "west"].map(str::to_owned).into();
+    with_options(
+        |options| (options.replicas, options.clients) = (1, clients),
+        |lab| {
+            let mut mounts = vec![lab.mount("plain", MountMode::Relatime)?];
+            for (name, first) in [("east", 100_000), ("west", 200_000)] {
+                let own = format!("{first}-{}", first + 65_535);
+                admin(lab, &["set", name, "--uids", &own, "--gids", &format!("{own},300000")])?;
+                let map = format!("uidmap=0:{first}:65536,gidmap=0:{first}:65536");
+                let mut request = lab.cluster.mount_request(name, MountMode::Relatime)?;
+                request.client = Some(name.into());
+                request.extra =
+                    vec!["-o".into(), format!("{map},gidmap=70000:300000:1,allow_other")];
+                mounts.push(lab.cluster.mount(&request)?);
+            }
+            let done = bash(lab, EDITS);
+            drop(mounts);
+            done
+        },
+    );
+}
