@@ -20,6 +20,15 @@ fn scripts() -> PathBuf {
 
 /// Runs a script on a new cluster. Where it asks for an outage, that lasts so long.
 fn follow(script: &str, outage_secs: u32) {
+    run(script, outage_secs, "");
+}
+
+/// The same where the writer maps its ids, and may use no others.
+fn follow_mapped(script: &str) {
+    run(script, 0, "100000");
+}
+
+fn run(script: &str, outage_secs: u32, first_id: &str) {
     with_options(
         |options| options.clients = vec!["alice".into(), "bob".into()],
         |lab| {
@@ -27,7 +36,7 @@ fn follow(script: &str, outage_secs: u32) {
             bash.current_dir(lab.cluster.beside("."));
             bash.env("PAGE", page()).env("SCRIPTS", scripts());
             bash.env("DEV", find("bftfs-dev")?).env("NODE", find("bftfs-node")?);
-            bash.env("OUTAGE_SECS", outage_secs.to_string());
+            bash.env("OUTAGE_SECS", outage_secs.to_string()).env("FIRST_ID", first_id);
             run_script(&mut bash, &format!(r#". "$SCRIPTS/common.sh"; . "$SCRIPTS/{script}.sh""#))
         },
     );
@@ -72,8 +81,13 @@ fn tar_and_sqlite_keep_all_changes() {
     follow("data", 0);
 }
 
+#[test]
+fn evidence_arrives_with_mapped_ids() {
+    follow_mapped("evidence");
+}
+
 mod long {
-    use super::follow;
+    use super::{follow, follow_mapped};
 
     /// Longer than the default timeout of a mount.
     const OUTAGE_SECS: u32 = 40;
@@ -112,5 +126,35 @@ mod long {
     #[test]
     fn restic_skips_the_unchanged_files_of_a_snapshot() {
         follow("restic", OUTAGE_SECS);
+    }
+
+    #[test]
+    fn a_log_keeps_every_line_with_mapped_ids() {
+        follow_mapped("logs");
+    }
+
+    #[test]
+    fn many_files_arrive_with_mapped_ids() {
+        follow_mapped("many");
+    }
+
+    #[test]
+    fn age_keeps_a_secret_with_mapped_ids() {
+        follow_mapped("secret");
+    }
+
+    #[test]
+    fn tar_and_sqlite_work_with_mapped_ids() {
+        follow_mapped("data");
+    }
+
+    #[test]
+    fn samba_takes_uploads_with_mapped_ids() {
+        follow_mapped("samba");
+    }
+
+    #[test]
+    fn restic_reads_private_files_with_mapped_ids() {
+        follow_mapped("restic");
     }
 }

@@ -1,7 +1,8 @@
 # shellcheck shell=bash
 # What the tests of the recipes share, beside the functions of tools.rs. The working directory
-# stands for /mnt, /run and /var/log. bob, on b, is root too, and hostile.
-export TOP=$PWD HOME=$PWD PATH=$PATH:/usr/sbin
+# stands for /mnt, /run and /var/log. bob, on b, is root too, and hostile. With FIRST_ID, alice
+# maps her ids to those from there on.
+export TOP=$PWD HOME=$PWD PATH=$PATH:/usr/sbin:$SCRIPTS/../../../..
 job=''
 trap 'for job in $(jobs -p); do kill -KILL -- "-$job" || true; done 2>/dev/null' EXIT
 umask 022
@@ -24,14 +25,17 @@ recipe() {
 dev() { "$DEV" --dir "$TOP/cluster" "$@"; }
 admin() {
     local keys=$TOP/cluster/client-admin/client
+    [[ $1 != retain || ! $FIRST_ID ]] || set -- "$@" --owner "$FIRST_ID:$FIRST_ID"
     "$NODE" admin --cluster "$TOP/cluster/cluster.toml" --cert "$keys.crt" --key "$keys.key" "$@"
 }
 # The cluster runs the mount, so that it ends however the test does.
 bftfs-mount() {
-    local client=alice
-    [[ $4 != */b ]] || client=bob
+    local client=alice options=$3
+    [[ $4 != */b && $4 != */backup ]] || client=bob
+    [[ $client == bob || ! $FIRST_ID ]] ||
+        options+=,uidmap=0:$FIRST_ID:65536,gidmap=0:$FIRST_ID:65536
     [[ $# == 4 && $1 == --daemon ]] && mkdir -p "$4" &&
-        dev mount --client $client "$4" -- "$2" "$3" --connect-timeout 60s
+        dev mount --client $client "$4" -- "$2" "$options" --connect-timeout 60s
 }
 export -f dev admin bftfs-mount
 
@@ -82,4 +86,12 @@ through_outage() {
 noise() { head -c "$1" /dev/urandom; }
 refused() { fails 'not permitted' "$@"; }
 
+# for_path PATH TEXT: runs that block for another directory than 17.
+for_path() { bash -c "$(printed "$2" | sed -E "s,( |cases/)17\b,\1$1,g")"; }
+
+if [[ $FIRST_ID ]]; then
+    range=$FIRST_ID-$((FIRST_ID + 65535))
+    admin set alice --uids "$range" --gids "$range"
+fi
 recipe 'hard,nosymfollow /mnt/a'
+[[ ! $FIRST_ID ]] || chown "$FIRST_ID:$FIRST_ID" b

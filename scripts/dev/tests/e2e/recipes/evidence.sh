@@ -1,22 +1,29 @@
 # shellcheck shell=bash
-store() { recipe '>17.manifest'; }
-audit() { recipe '-k 17.manifest'; }
+store() { recipe '--delete'; }
+remove() { recipe 'rm -rf 17'; }
+audit() { recipe '17.receipt'; }
+keeps_source() { fails "$1" remove && [[ -s 17/sub/receipt ]]; }
 
 recipe 'retain cases'
 mkdir -p 17/sub b/elsewhere
 echo 'paid 100' >17/sub/receipt
-touch 17/empty
+touch 17/empty $'17/Icon\r' $'17/line\nfeed'
+chown -R 1000:1000 17
+chmod 555 17/sub
 
 # bob takes names first: for a link, and for other contents with the same size and time.
 ln -s ../elsewhere b/cases/17
 refused store
 [[ -z $(ls b/elsewhere) ]]
-rm b/cases/17 a/cases/17.manifest
+rm b/cases/17
 mkdir -p b/cases/17/sub
+chown -R --reference=b/cases b/cases/17
 echo 'paid 999' >b/cases/17/sub/receipt
 touch -r 17/sub/receipt b/cases/17/sub/receipt
 refused store
-fails 'Audit failed' audit
+admin hold cases/17/sub/receipt 2>said
+[[ $(<said) != *grace* ]]
+admin release cases/17/sub/receipt
 admin erase cases/17/sub/receipt
 
 noise 2M >17/image
@@ -26,25 +33,72 @@ for signal in TERM KILL; do
     await compgen -G 'b/cases/17/.image.*'
     interrupt $signal
     [[ ! -e b/cases/17/image ]]
-    fails 'Audit failed' audit
 done
 through_outage store
-audit
 diff -r 17 b/cases/17
 
-# bob can add a file, but not its hash. Nor can alice, once a hold has ended her grace.
+# bob can change no file. Nor can alice, once a hold has ended her grace.
 cannot_change() {
-    for file in 17.manifest 17/{sub/receipt,image,empty}; do
+    for file in 17/{sub/receipt,image,empty}; do
         refused tee -a "$1/cases/$file"
         refused rm -f "$1/cases/$file"
     done
 }
 cannot_change b
-recipe 'admin hold'
-store
-cannot_change a
-chmod u+w b/cases/17.manifest
-refused tee -a b/cases/17.manifest
-echo planted >b/cases/17/added
-fails 'Audit failed' audit
+keeps_source ''
+recipe 'admin hold' 2>said
+grep 'no grace' said
+# With a map she is an ordinary user, whom the modes stop first.
+[[ $FIRST_ID ]] || cannot_change a
+chmod u+w a/cases/17/image
+refused rm -f a/cases/17/image
+refused tee -a a/cases/17/image
+
+# The source stays while the cluster lacks a file or a byte of it.
+echo late >17/late
+keeps_source 'Only in 17/: late'
 refused store
+recipe '--no-g --inplace'
+echo LATE >17/late
+keeps_source 'late differ'
+refused recipe '--no-g --inplace'
+echo late >17/late
+cp -a 17 original
+remove
+[[ ! -e 17 ]]
+diff -r original b/cases/17
+
+# More arrives for the held case, and its first upload is interrupted.
+mkdir -p 17/more
+noise 2M >17/more/image
+start with rsync --bwlimit=100 for_path 17/more '--no-g --inplace'
+await test -s b/cases/17/more/image
+interrupt KILL
+refused for_path 17/more '--no-g --inplace'
+fails differ for_path 17/more 'rm -rf 17'
+mv 17/more 17/again
+for_path 17/again '--no-g --inplace'
+for_path 17/again 'rm -rf 17'
+[[ ! -e 17/again && $(stat -c %s b/cases/17/again/image) == 2097152 ]]
+
+# The source is a link to another disk.
+ln -s original 20
+for_path 20 --delete
+for_path 20 'admin hold'
+for_path 20 'rm -rf 17'
+[[ ! -L b/cases/20 ]]
+diff -r original b/cases/20
+
+id=$(sed -n 's/^id = "\(.*\)"/\1/p' cluster/cluster.toml)
+export id
+admin snapshot take closed
+for name in north east; do
+    ssh-keygen -q -t ed25519 -N '' -f $name
+    echo "$name $(<$name.pub)" >>signers
+    admin receipt closed cases/17 --out $name.receipt --sign $name --signer $name
+done
+mv east.receipt 17.receipt
+cp north.receipt/north.sig 17.receipt
+audit
+echo planted >b/cases/17/added
+fails "extra './added'" audit

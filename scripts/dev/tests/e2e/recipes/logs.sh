@@ -8,6 +8,8 @@ export TZ
 # serve HOST: starts an rsyslogd with the settings in the file `rules`.
 serve() {
     cat - rules >rsyslog.conf <<END
+\$FileOwner root
+\$FileGroup adm
 global(workDirectory="$TOP" localHostname="$1" processInternalMessages="on")
 module(load="imuxsock" SysSock.Use="off")
 input(type="imuxsock" Socket="$TOP/socket" RateLimit.Interval="0")
@@ -33,7 +35,11 @@ log=$(log_of one)
 serve one
 send 1 20
 has 1 20 "$log"
+# All later logs begin below a hold.
+admin hold logs 2>said
+[[ $(<said) != *grace* ]]
 
+refused python3 -c 'open("a/logs/both", "a+")'
 refused truncate -s 0 "$log"
 refused truncate -s 1T "$log"
 refused rm "$log"

@@ -19,10 +19,16 @@ await are_two_under_way
 interrupt KILL
 through_outage copy
 [[ -z $(find b/cases/18 -newermt 2020-01-02) ]]
-same 18 b/cases/18
-bash -c "$(printed '>17.manifest' | sed 's/\([ >]\)17/\118/g')"
-same 18 b/cases/18
+same 18 a/cases/18
+for_path 18 --delete
+same 18 a/cases/18
 refused tee -a b/cases/18/image
+
+for_path 18 'admin hold'
+mkdir 18/held
+noise 400K >18/held/image
+copy
+diff -r --no-dereference 18 b/cases/18
 
 # bob takes the name of a file, and then that of a directory.
 mkdir b/elsewhere

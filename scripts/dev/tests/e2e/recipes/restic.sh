@@ -13,6 +13,9 @@ restic init
 mkdir data
 for name in {1..20}; do noise 20K >"data/$name"; done
 cp -a data a
+chown -R --reference=b/data data
+chown 101000 data/2 b/data/2
+chmod 600 data/2 b/data/2
 start_paused
 interrupt KILL
 

@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 recipe 'retain uploads'
 recipe 'schedule hourly'
-chown nobody a/uploads
+chown $((${FIRST_ID:-0} + $(id -u nobody))) b/uploads
 mkdir server
 {
     echo '[global]'
@@ -58,3 +58,8 @@ echo forged >"hostile/.snapshots/$name/uploads/report"
 smb "get $version/report previous; get report present"
 cmp first previous
 cmp image present
+
+# Below a hold an upload fails, and says so.
+admin hold uploads
+fails NT_STATUS smb 'put image held'
+[[ ! -e b/uploads/held ]]

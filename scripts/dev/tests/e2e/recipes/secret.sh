@@ -22,8 +22,20 @@ store
 refused tee -a $archive
 refused rm -f $archive
 mkdir restored
-recipe 'age -d'
+recipe '-C restored'
 same 19 restored/19
+
+remove() { recipe 'rm -rf 19'; }
+echo late >19/late
+fails 'Only in 19/: late' remove
+mv secret.key elsewhere.key
+rm 19/late
+fails secret.key remove
+mv elsewhere.key secret.key
+remove
+[[ ! -e 19 && -z $(compgen -G 'tmp.*') ]]
+# From here on, the source is a link.
+ln -s restored/19 19
 
 # The search finds what is not encrypted.
 echo public-text >a/uploads/plain
@@ -39,3 +51,11 @@ for name in $archive $archive.part; do
     refused store
     rm "$name"
 done
+
+rm -f a/uploads/19.tar.age.part
+admin hold uploads 2>said
+grep 'no grace' said
+bash -c "$(printed 'age -R' | sed 's,to=[^ ]*,to=19.tar.age,')"
+bash -c "$(printed '--no-g --inplace' | sed 's, 17/ , 19.tar.age ,; s,/cases/,/uploads/,')"
+[[ $(ls -A b/uploads) == $'19.tar.age\nplain' ]]
+remove
