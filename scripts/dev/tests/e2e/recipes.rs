@@ -77,6 +77,11 @@ fn no_replica_stores_a_secret() {
 }
 
 #[test]
+fn rclone_hides_names_and_contents_from_replicas_but_not_from_an_auditor() {
+    follow("crypt", 0);
+}
+
+#[test]
 fn tar_and_sqlite_keep_all_changes() {
     follow("data", 0);
 }
@@ -111,6 +116,11 @@ mod long {
     #[test]
     fn age_outlasts_an_outage() {
         follow("secret", OUTAGE_SECS);
+    }
+
+    #[test]
+    fn rclone_outlasts_an_outage() {
+        follow("crypt", OUTAGE_SECS);
     }
 
     #[test]
