@@ -2,6 +2,7 @@
 //!
 //! Nothing here verifies bytes. The store does, by their digests.
 
+mod credentials;
 mod directory;
 mod http;
 pub mod objects;

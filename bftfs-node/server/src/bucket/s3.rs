@@ -15,6 +15,7 @@ use object_store::{
 };
 use reqwest::StatusCode;
 
+use super::credentials::Clients;
 use super::http::{Http, MESSAGE_BYTES_MAX};
 use super::objects::{ObjectError, ObjectFailure, ObjectListing};
 use super::settings::Server;
@@ -27,14 +28,10 @@ const RETRY_WITHIN: Duration = Duration::from_secs(5);
 /// What an object may take in a listing, besides its prefix.
 const LISTED_BYTES_MAX: usize = 800;
 const CODE_BYTES_MAX: usize = 64;
-const REASON_CHARS_MAX: usize = 300;
 
 /// The settings of the S3 client that cold packs and backups share.
 fn builder(server: &Server) -> anyhow::Result<AmazonS3Builder> {
-    // Without keys the builder would ask a cloud's metadata address. A `Server` has both.
     let builder = AmazonS3Builder::new()
-        .with_access_key_id(&server.access_key.0)
-        .with_secret_access_key(&server.secret_key.0)
         .with_endpoint(server.endpoint.as_str())
         .with_bucket_name(&server.bucket)
         .with_region(&server.region)
@@ -45,7 +42,7 @@ fn builder(server: &Server) -> anyhow::Result<AmazonS3Builder> {
 }
 
 pub(super) struct S3 {
-    bucket: AmazonS3,
+    clients: Clients,
     prefix: String,
 }
 
@@ -57,16 +54,16 @@ impl S3 {
             ..RetryConfig::default()
         };
         // The store reads each object back and verifies it.
-        let bucket = builder(server)?.with_retry(retry).with_unsigned_payload(true).build()?;
-        Ok(Self { bucket, prefix: server.prefix.clone() })
+        let builder = builder(server)?.with_retry(retry).with_unsigned_payload(true);
+        Ok(Self { clients: Clients::new(builder, server)?, prefix: server.prefix.clone() })
     }
 
-    /// Each call is one request, so that the caller knows of every one without an answer.
+    /// Only a refused request is repeated, so that the caller knows of every one without an answer.
     pub(super) fn for_backups(server: &Server) -> anyhow::Result<Self> {
         let retry = RetryConfig { max_retries: 0, ..RetryConfig::default() };
         // No upload is read back, so its signature covers the contents.
-        let bucket = builder(server)?.with_retry(retry).build()?;
-        Ok(Self { bucket, prefix: server.prefix.clone() })
+        let builder = builder(server)?.with_retry(retry);
+        Ok(Self { clients: Clients::new(builder, server)?, prefix: server.prefix.clone() })
     }
 
     fn key(&self, name: &str) -> Key {
@@ -74,13 +71,19 @@ impl S3 {
     }
 
     pub(super) async fn put(&self, name: &str, bytes: Bytes) -> Result<(), ObjectError> {
-        self.bucket.put(&self.key(name), bytes.into()).await?;
-        Ok(())
+        let (key, bytes) = (&self.key(name), &bytes);
+        let put =
+            |bucket: AmazonS3| async move { Ok(bucket.put(key, bytes.clone().into()).await?) };
+        self.clients.call(put).await.map(drop)
     }
 
     pub(super) async fn get(&self, name: &str, range: Range<u64>) -> Result<Bytes, ObjectError> {
+        self.clients.call(|bucket| Self::read(bucket, self.key(name), range.clone())).await
+    }
+
+    async fn read(bucket: AmazonS3, key: Key, range: Range<u64>) -> Result<Bytes, ObjectError> {
         let options = GetOptions::new().with_range(Some(range.clone()));
-        let found = self.bucket.get_opts(&self.key(name), options).await.map_err(fault_of_head)?;
+        let found = bucket.get_opts(&key, options).await.map_err(fault_of_head)?;
         if found.meta.size < range.end {
             return Err(ObjectError {
                 kind: ObjectFailure::Lost,
@@ -100,14 +103,17 @@ impl S3 {
         folder: &str,
         page_token: Option<String>,
     ) -> Result<ObjectListing, ObjectError> {
-        let prefix = format!("{}/", self.key(folder));
+        let prefix = &format!("{}/", self.key(folder));
         let max_keys = Some(MESSAGE_BYTES_MAX / (LISTED_BYTES_MAX + prefix.len()));
         let delimiter = Some("/".into());
         let options =
-            PaginatedListOptions { delimiter, max_keys, page_token, ..Default::default() };
-        let page = self.bucket.list_paginated(Some(&prefix), options).await?;
+            &PaginatedListOptions { delimiter, max_keys, page_token, ..Default::default() };
+        let list = |bucket: AmazonS3| async move {
+            Ok(bucket.list_paginated(Some(prefix), options.clone()).await?)
+        };
+        let page = self.clients.call(list).await?;
         let stamped = |ObjectMeta { location, size, last_modified: time, .. }| {
-            let name = location.as_ref().strip_prefix(&prefix)?.to_owned();
+            let name = location.as_ref().strip_prefix(prefix)?.to_owned();
             Some((name, (size, time.timestamp(), time.timestamp_subsec_nanos().into())))
         };
         let objects = page.result.objects.into_iter().filter_map(stamped).collect();
@@ -115,8 +121,9 @@ impl S3 {
     }
 
     pub(super) async fn delete(&self, name: &str) -> Result<(), ObjectError> {
-        match self.bucket.delete(&self.key(name)).await {
-            Err(error) if kind_of(&error) != ObjectFailure::Lost => Err(error.into()),
+        let delete = |bucket: AmazonS3| async move { Ok(bucket.delete(&self.key(name)).await?) };
+        match self.clients.call(delete).await {
+            Err(error) if error.kind != ObjectFailure::Lost => Err(error),
             _ => Ok(()),
         }
     }
@@ -187,12 +194,12 @@ fn unavailable(error: &object_store::Error) -> BucketError {
                 "the server's certificate is that of a CA: make one with basicConstraints=CA:FALSE",
             );
         }
-        return BucketError::Unavailable(reason.chars().take(REASON_CHARS_MAX).collect());
+        return BucketError::Unavailable(reason);
     };
     let advice = match status.as_u16() {
         _ if code == Some("RequestTimeTooSkewed") => ": check this machine's clock",
         _ if code == Some("InvalidObjectState") => ": keep the objects out of archive classes",
-        _ if code == Some("ExpiredToken") => ": the key was temporary, so use a permanent one",
+        _ if code == Some("ExpiredToken") => ": write new credentials into the file of settings",
         300..=399 => ": redirects are not followed, so check `endpoint` and `region`",
         400 => ": check `region` and this machine's clock, or try `checksum = false`",
         401 | 403 => ": check the keys, their permissions and the bucket's quota",

@@ -21,8 +21,17 @@ const FILE_BYTES_MAX: u64 = 64 << 10;
 const SERVER_SETTLE: Duration = Duration::from_mins(10);
 const SETTLE_MAX: Duration = Duration::from_hours(7 * 24);
 const SCRUB_BYTES_PER_SECOND: u64 = 1 << 20;
-const SERVER_NAMES: [&str; 8] =
-    ["endpoint", "bucket", "access_key", "secret_key", "region", "prefix", "ca", "checksum"];
+const SERVER_NAMES: [&str; 9] = [
+    "endpoint",
+    "bucket",
+    "access_key",
+    "secret_key",
+    "session_token",
+    "region",
+    "prefix",
+    "ca",
+    "checksum",
+];
 const OTHER_NAMES: [&str; 6] =
     ["directory", "encrypt", "encryption_key", "settle", "keep_dead", "scrub_rate"];
 
@@ -52,8 +61,9 @@ pub(super) enum Place {
 pub(super) struct Server {
     pub(super) endpoint: Url,
     pub(super) bucket: String,
-    pub(super) access_key: Secret,
-    pub(super) secret_key: Secret,
+    pub(super) credentials: Credentials,
+    /// The file of these settings, in which the credentials may change. No link is resolved.
+    pub(super) file: Option<PathBuf>,
     pub(super) region: String,
     pub(super) prefix: String,
     pub(super) ca: Option<PathBuf>,
@@ -61,7 +71,14 @@ pub(super) struct Server {
     pub(super) checksum: bool,
 }
 
-#[derive(Clone)]
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Credentials {
+    pub(super) access_key: Secret,
+    pub(super) secret_key: Secret,
+    pub(super) session_token: Option<Secret>,
+}
+
+#[derive(Clone, PartialEq, Eq)]
 pub(super) struct Secret(pub(super) String);
 
 impl ColdSettings {
@@ -93,7 +110,10 @@ impl ColdSettings {
             .map_err(|error| unreadable(&error))?;
         ensure!(bytes.len() as u64 <= FILE_BYTES_MAX, "it is too long for a file of settings");
         let text = str::from_utf8(&bytes).ok().context("save it as UTF-8")?;
-        let settings = Self::parse(text, path.parent().unwrap_or(&path))?;
+        let mut settings = Self::parse(text, path.parent().unwrap_or(&path))?;
+        if let Place::S3(server) = &mut settings.place {
+            server.file = Some(path.clone());
+        }
         if matches!(settings.place, Place::S3(_)) || settings.encryption_key.is_some() {
             warn_if_public(&path);
         }
@@ -224,11 +244,16 @@ fn server(table: &Table, base: &Path) -> Result<Server> {
     let prefix = optional(table, "prefix")?.unwrap_or_default().split('/');
     let prefix = prefix.filter(|part| !part.is_empty()).map(|part| word("prefix", part));
     let checksum = amount(table, "checksum").map_or(Ok(true), |text| text.parse());
+    let token = optional(table, "session_token")?;
     Ok(Server {
         endpoint,
         bucket: word("bucket", required("bucket")?)?,
-        access_key: secret("access_key")?,
-        secret_key: secret("secret_key")?,
+        credentials: Credentials {
+            access_key: secret("access_key")?,
+            secret_key: secret("secret_key")?,
+            session_token: token.map(|_| secret("session_token")).transpose()?,
+        },
+        file: None,
         region: word("region", optional(table, "region")?.unwrap_or("us-east-1"))?,
         prefix: prefix.collect::<Result<Vec<_>>>()?.join("/"),
         ca,

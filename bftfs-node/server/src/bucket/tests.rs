@@ -12,6 +12,8 @@ use rustls::{ServerConfig, ServerConnection, StreamOwned};
 use super::BucketError::{Broken, Refused, Unavailable};
 use super::*;
 
+mod rotation;
+
 const SERVER: &str = "endpoint = 'http://127.0.0.1:1'\nbucket = 'cold'\n\
                       access_key = 'Access4711'\nsecret_key = 'Secret4711'\n";
 
@@ -169,7 +171,7 @@ fn other_answers_than_no_such_key_prove_no_loss() {
         ("403 Forbidden", "<Code>RequestTimeTooSkewed</Code>", Refused, "clock"),
         ("403 Forbidden", "<Code>InvalidObjectState</Code>", Refused, "archive"),
         ("403 Forbidden\r\ncontent-length: 99", "<Code>Acc", Refused, "403"),
-        ("400 Bad Request", "<Code>ExpiredToken</Code>", Refused, "permanent"),
+        ("400 Bad Request", "<Code>ExpiredToken</Code>", Refused, "new credentials"),
         ("503 Busy", "<Code>SlowDown</Code>", Unavailable, "SlowDown"),
         ("500 Error", "<Code>NoSuchKey</Code>", Broken, "500"),
         ("307 Elsewhere\r\nlocation: /other", "", Refused, "redirects are not followed"),

@@ -103,12 +103,18 @@ impl Retrying {
         let busy_max = if busy_objects == 0 { ATTEMPTS_MAX } else { BROKEN_MAX };
         let (get, mut broken, mut failed) = (|| self.objects.get(name, range.clone()), 0, 0);
         self.require(("read", name), || {
-            let outcome = if is_damaged { get().or_else(|_| get()) } else { get() };
+            let mut outcome = if is_damaged { get().or_else(|_| get()) } else { get() };
+            let failure = outcome.as_ref().err().map(|error| error.kind);
+            let is_own = failure.is_some_and(|kind| kind != ObjectFailure::Lost)
+                && self.objects.list("backups", None).is_ok();
+            if is_own && failure == Some(ObjectFailure::Refused) {
+                // The listing may have had newer credentials.
+                outcome = get();
+            }
             let ObjectError { kind, why } = match outcome {
                 Err(error) if error.kind != ObjectFailure::Lost => error,
                 outcome => return outcome.map(Ok),
             };
-            let is_own = self.objects.list("backups", None).is_ok();
             failed = if is_own { failed + 1 } else { 0 };
             broken = if is_own && kind == ObjectFailure::Broken { broken + 1 } else { 0 };
             if broken == BROKEN_MAX || is_damaged && broken > 0 {

@@ -18,6 +18,23 @@ fn reads_that_fail_for_fifteen_seconds_are_no_damage() {
 }
 
 #[test]
+fn a_key_that_is_replaced_right_after_any_refused_read_leaves_nothing_unchecked() {
+    let (world, bucket, _) = scene();
+    let run = |step| {
+        let bucket = bucket.copy();
+        let dir = bucket.open_with(Access::Read, move |at, request| {
+            (at == step && matches!(request, Request::Get(..))).then_some(ObjectFailure::Refused)
+        });
+        let found = verify(&dir.unwrap(), &world.first, None).unwrap();
+        assert!(found.is_intact(), "step {step}: {found:?}");
+        bucket.requests.lock().len()
+    };
+    for step in 0..run(usize::MAX) {
+        run(step);
+    }
+}
+
+#[test]
 fn a_pack_whose_end_is_unreadable_or_cut_off_gives_the_blocks_before() {
     // Packs that begin amid a file, values of many lengths, and the packs of earlier releases.
     for (pack_bytes, step, is_mixed) in
