@@ -7,6 +7,7 @@ use bftfs_certs::renew_id;
 use bftfs_dev::{DevCluster, UpOptions};
 use bftfs_fs::{Call, Credentials, Ino, Operation, ROOT, decode_outcome};
 use bftfs_net::ClientHandle;
+use bftfs_node_server::bucket::objects::{BackupSettings, ObjectCalls as _, S3Objects};
 use bftfs_proto::client::How;
 use rustix::fs::{CWD, Mode, mkfifoat};
 use rustix::process::{Pid, Signal, kill_process};
@@ -45,10 +46,28 @@ impl Site {
     }
 }
 
+const MARK: &[u8] = b"confidential";
+
 #[test]
 fn backups_are_taken_verified_pruned_extracted_and_restored() {
+    assert!(use_backups(false) > 0);
+}
+
+#[test]
+fn encrypted_backups_work_alike_and_have_no_name_or_contents() {
+    assert_eq!(use_backups(true), 0);
+}
+
+/// Returns how many objects had the mark, which is in the name and the contents of a file.
+fn use_backups(is_encrypted: bool) -> usize {
     let site = Site::new();
-    let cluster = site.cluster();
+    let (cluster, settings) = (site.cluster(), site.dir.path().join("b.toml"));
+    let mut line = String::new();
+    if is_encrypted {
+        line = String::from_utf8(site.node("backup new-key").output().unwrap().stdout).unwrap();
+        fs::write(&settings, fs::read_to_string(&settings).unwrap() + " # comment" + &line)
+            .unwrap();
+    }
     let [file, certificate, key] = cluster.client_files("dev");
     let client = ClientHandle::spawn(&file, &certificate, &key).unwrap();
     let call = |operation| {
@@ -56,24 +75,54 @@ fn backups_are_taken_verified_pruned_extracted_and_restored() {
         let result = client.call_blocking(call, How::Ordered, Duration::from_mins(5));
         decode_outcome(&result.unwrap()).unwrap().unwrap();
     };
-    let (name, mode, mask, exclusive, truncate) = ("f".into(), 0o644, 0, true, false);
+    let (name, mode, mask, exclusive, truncate) = (MARK.into(), 0o644, 0, true, false);
     call(Operation::Create { parent: ROOT, name, mode, mask, exclusive, truncate });
     let (mut contents, mut random) = (vec![0; 20 * BLOCK], fastrand::Rng::with_seed(1));
+    let mut key = None;
     for step in [1, 2] {
         for (block, offset) in contents.chunks_mut(BLOCK).zip((0..).step_by(BLOCK)).step_by(step) {
             random.fill(block);
+            block[..MARK.len()].copy_from_slice(MARK);
             let data = Bytes::copy_from_slice(block);
             call(Operation::Write { ino: Ino(2), offset, data, append: false });
         }
         let before = site.proxy.written_bytes();
-        site.json(&format!("{BACKUP} b.toml"));
+        key = site.json(&format!("{BACKUP} b.toml"))["key"].as_str().map(|id| format!("{id}/"));
         let local = site.json(&format!("{BACKUP} local"))["written_bytes"].as_u64().unwrap();
         let sent = site.proxy.written_bytes() - before;
-        assert!(10 * sent <= 12 * local, "{sent} for {local}");
+        // Three padded files, and two lists.
+        let padding = if is_encrypted { 3 * (16 << 10) + 4 * 64 * 36 } else { 0 };
+        assert!(10 * sent <= 12 * local + 10 * padding, "{sent} for {local}");
+    }
+    let objects = S3Objects::open(&BackupSettings::load(&settings).unwrap()).unwrap();
+    let (below, mut marks) = (key.unwrap_or_default(), 0);
+    for folder in ["backups", "packs"].map(|name| format!("{below}{name}")) {
+        let listing = objects.list(&folder, None).unwrap();
+        assert!(listing.next.is_none() && listing.objects.len() >= 4, "{listing:?}");
+        for (name, (len, ..)) in listing.objects {
+            let bytes = objects.get(&format!("{folder}/{name}"), 0..len).unwrap();
+            marks += usize::from(bytes.windows(MARK.len()).any(|it| it == MARK));
+        }
+    }
+    if is_encrypted {
+        let text = fs::read_to_string(&settings).unwrap();
+        let other =
+            String::from_utf8(site.node("backup new-key").output().unwrap().stdout).unwrap();
+        let sent = site.proxy.written_bytes();
+        for wrong in ["", &other, "\nencrypt = true", "\nencryption_key = ''"] {
+            fs::write(site.dir.path().join("wrong.toml"), text.replace(&line, wrong)).unwrap();
+            let verify = "backup verify --signed-by old.toml";
+            for (command, code) in [(BACKUP, 1), ("backup prune --keep 1", 1), (verify, 2)] {
+                let output = site.node(&format!("{command} wrong.toml")).output().unwrap();
+                let said = String::from_utf8(output.stderr).unwrap();
+                assert!(output.status.code() == Some(code) && said.contains("key"), "{said}");
+            }
+        }
+        assert_eq!(site.proxy.written_bytes(), sent);
     }
     // These fill the first part of a listing.
     let bucket = site.open(|text| text + "prefix = 'one/two'");
-    (0..80).for_each(|n| bucket.put(&format!("packs/-{n}"), Bytes::new()).unwrap());
+    (0..80).for_each(|n| bucket.put(&format!("{below}packs/-{n}"), Bytes::new()).unwrap());
     let listed = site.json("backup list b.toml")["backups"].take();
     let pruned = site.json("backup prune b.toml --keep 1");
     assert_eq!(pruned["removed"][0], listed[0]["name"]);
@@ -85,8 +134,8 @@ fn backups_are_taken_verified_pruned_extracted_and_restored() {
         site.proxy.set(fault);
         assert_eq!(site.node(verify).output().unwrap().status.code(), Some(code));
     }
-    site.json("backup extract b.toml f --to out --signed-by old.toml");
-    assert!(fs::read(site.dir.path().join("out/f")).unwrap() == contents);
+    site.json("backup extract b.toml confidential --to out --signed-by old.toml");
+    assert!(fs::read(site.dir.path().join("out/confidential")).unwrap() == contents);
     cluster.down().unwrap();
     renew_id(cluster.dir()).unwrap();
     let restored = site.json(
@@ -97,6 +146,7 @@ fn backups_are_taken_verified_pruned_extracted_and_restored() {
     site.garage.set_full(true).unwrap();
     site.json(&format!("backup prune b.toml {}", listed[1]["name"].as_str().unwrap()));
     assert_eq!(site.locks(), [""; 0]);
+    marks
 }
 
 #[test]

@@ -10,7 +10,7 @@ use tracing::field::Field;
 use tracing::{Event, Level, Metadata, Subscriber, span};
 
 use super::*;
-use crate::bucket::objects::{ObjectCalls as _, S3Objects};
+use crate::bucket::objects::{BackupSettings, ObjectCalls as _, S3Objects};
 
 static WARNINGS: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
@@ -97,7 +97,8 @@ impl Provider {
 #[test]
 fn no_call_fails_for_an_old_key_if_the_file_has_the_new_one() {
     let provider = Provider::new();
-    let (cold, backups) = (open(&provider.file()), S3Objects::open(&provider.file()).unwrap());
+    let settings = BackupSettings::load(&provider.file()).unwrap();
+    let (cold, backups) = (open(&provider.file()), S3Objects::open(&settings).unwrap());
     let calls: [(_, &dyn Fn()); 8] = [
         ("a", &|| cold.put("tag/1", "x".into()).unwrap()),
         ("b", &|| assert_eq!(cold.get("tag/1", 0..1).unwrap(), "x")),
