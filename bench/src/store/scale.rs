@@ -2,6 +2,7 @@
 
 mod cold;
 mod copies;
+mod encryption;
 mod mock;
 mod seed;
 
@@ -46,10 +47,10 @@ pub(crate) struct Options {
     /// contents: their size; the base has a quarter. The disk needs five times as much
     #[arg(long, value_name = "MIB", default_value_t = 8192, value_parser = up_to(MEBIBYTES_MAX))]
     contents: usize,
-    /// cold: the size of the file. The disk needs twenty times as much
+    /// cold, encryption: the size of the file. The disk needs twenty times as much
     #[arg(long, value_name = "MIB", default_value_t = 512, value_parser = up_to(MEBIBYTES_MAX))]
     cold_contents: usize,
-    /// cold: the time that is added to each request to the bucket
+    /// cold, encryption: the time that is added to each request to the bucket
     #[arg(long, value_name = "TIME", default_value = "20ms", value_parser = parse_duration)]
     delay: Duration,
     #[command(flatten)]
@@ -68,6 +69,8 @@ enum Part {
     Contents,
     /// Reads from a bucket beside reads from local packs. Needs the program garage
     Cold,
+    /// An encrypted backup, and reads of encrypted cold packs, beside plain ones
+    Encryption,
 }
 
 impl Options {
@@ -106,6 +109,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         Part::Changes => copies::after_changes(options).map(|new| figures.extend(new)),
         Part::Contents => copies::of_contents(options).map(|new| figures.extend(new)),
         Part::Cold => cold::measure(options).map(|new| figures.extend(new)),
+        Part::Encryption => encryption::measure(options).map(|new| figures.extend(new)),
     });
     figure::report(&figures, NOTES, options, &options.paths)?;
     outcome

@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
+use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -26,20 +27,14 @@ const PAUSE: Duration = Duration::from_millis(20);
 
 pub(super) fn measure(options: &Options) -> Result<Vec<Figure>> {
     let size = options.cold_contents;
-    ensure!(size >= MEBIBYTES_MIN, "--cold-contents must be at least {MEBIBYTES_MIN}");
     let dir = tempfile::Builder::new().prefix("bftfs-bench-").tempdir_in(&options.paths.dir)?;
     let garage = Garage::start(&dir.path().join("garage"))?;
     let proxy = garage.proxy()?;
     let (mock, mock_settings) = Mock::start(dir.path().join("mock"), options.delay)?;
-    let cache = format!("--cache={}", (size / OVERSIZE).min(128));
-    let packs = format!("--pack-size={}", (size / MEBIBYTES_MIN).min(64));
-    let mut sites = vec![filled(options, &[&cache, &packs])?];
+    let mut sites = vec![filled_small(options, &[])?];
     for settings in [garage.settings(&proxy)?, mock_settings] {
         let file = dir.path().join(format!("cold-{}.toml", sites.len()));
-        fs::write(&file, settings + "scrub_rate = 0")?;
-        let site = filled(options, &[&cache, &packs, &format!("--cold={}", file.display())])?;
-        wait_until_cold(&site.0, ((size as u64) << 20) / OVERSIZE as u64)?;
-        sites.push(site);
+        sites.push(filled_cold(options, &file, &settings)?);
     }
     proxy.set(Some(BucketFault::Delay(options.delay)));
 
@@ -58,7 +53,28 @@ pub(super) fn measure(options: &Options) -> Result<Vec<Figure>> {
     })
 }
 
-fn filled(options: &Options, flags: &[&str]) -> Result<(Testbed, Sequential)> {
+/// A cluster whose contents are in the bucket with these settings, which go into `file`.
+pub(super) fn filled_cold(
+    options: &Options,
+    file: &Path,
+    settings: &str,
+) -> Result<(Testbed, Sequential)> {
+    fs::write(file, format!("{settings}scrub_rate = 0"))?;
+    let site = filled_small(options, &[&format!("--cold={}", file.display())])?;
+    wait_until_cold(&site.0, ((options.cold_contents as u64) << 20) / OVERSIZE as u64)?;
+    Ok(site)
+}
+
+/// A cluster with small caches and packs.
+fn filled_small(options: &Options, flags: &[&str]) -> Result<(Testbed, Sequential)> {
+    let size = options.cold_contents;
+    ensure!(size >= MEBIBYTES_MIN, "--cold-contents must be at least {MEBIBYTES_MIN}");
+    let cache = format!("--cache={}", (size / OVERSIZE).min(128));
+    let packs = format!("--pack-size={}", (size / MEBIBYTES_MIN).min(64));
+    filled(options, &[&[&cache[..], &packs], flags].concat())
+}
+
+pub(super) fn filled(options: &Options, flags: &[&str]) -> Result<(Testbed, Sequential)> {
     let mut testbed = Testbed::unmounted(&options.plan(REPLICAS, Durability::Sync), None)?;
     let bytes = (options.cold_contents as u64) << 20;
     testbed.space().require(2 * u64::from(REPLICAS) * bytes, "the contents")?;

@@ -3,6 +3,7 @@
 //! The times of a backup include the filling of a checkpoint, which costs the same at any size.
 
 use std::fs::{self, File};
+use std::path::Path;
 use std::process::Stdio;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -96,12 +97,16 @@ fn catch_up(testbed: &Testbed) -> Result<()> {
     Ok(())
 }
 
-/// Returns the [`COSTS`]: the CPU time with that of its replica, and the program's own memory.
 fn back_up(testbed: &Testbed) -> Result<[f64; 3]> {
+    back_up_to(testbed, &testbed.cluster().beside(BACKUPS))
+}
+
+/// Returns the [`COSTS`]: the CPU time with that of its replica, and the program's own memory.
+pub(super) fn back_up_to(testbed: &Testbed, to: &Path) -> Result<[f64; 3]> {
     let cluster = testbed.cluster();
     let (mut own, mut memory) = (Duration::ZERO, 0.0);
     let [wall, replica] = timed(&[testbed.pid()?], || {
-        let mut command = cluster.backup_command(0, &cluster.beside(BACKUPS))?;
+        let mut command = cluster.backup_command(0, to)?;
         let mut backup = command.stdout(Stdio::null()).spawn()?;
         loop {
             own = cpu_time(backup.id()).unwrap_or(own);

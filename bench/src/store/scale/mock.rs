@@ -16,6 +16,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 pub(super) struct Mock {
     dir: PathBuf,
     delay: Duration,
+    reads: AtomicU64,
     read_bytes: AtomicU64,
 }
 
@@ -29,7 +30,8 @@ impl Mock {
              settle = 0\n",
             listener.local_addr()?
         );
-        let mock = Arc::new(Self { dir, delay, read_bytes: AtomicU64::new(0) });
+        let mock =
+            Arc::new(Self { dir, delay, reads: AtomicU64::new(0), read_bytes: AtomicU64::new(0) });
         let shared = Arc::clone(&mock);
         thread::spawn(move || {
             for stream in listener.incoming().map_while(Result::ok) {
@@ -38,6 +40,11 @@ impl Mock {
             }
         });
         Ok((mock, settings))
+    }
+
+    /// Ranges of objects that it has sent.
+    pub(super) fn reads(&self) -> u64 {
+        self.reads.load(Ordering::Relaxed)
     }
 
     /// Bytes of objects that it has sent.
@@ -76,6 +83,7 @@ impl Mock {
                     ensure!(first < end, "an empty range");
                     let mut body = vec![0; (end - first).try_into()?];
                     file.read_exact_at(&mut body, first)?;
+                    self.reads.fetch_add(1, Ordering::Relaxed);
                     self.read_bytes.fetch_add(end - first, Ordering::Relaxed);
                     (format!("206 Part\r\ncontent-range: bytes {first}-{}/{size}", end - 1), body)
                 }

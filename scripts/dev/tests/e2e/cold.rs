@@ -178,7 +178,7 @@ mod long {
                      --cold-contents=32";
         let report = crate::bench::run(&Vec::from_iter(words.split(' '))).expect("it works");
         let figures = report["figures"].as_array().expect("figures");
-        assert_eq!(figures.len(), 37, "{report}");
+        assert_eq!(figures.len(), 42, "{report}");
         assert!(figures.iter().all(|figure| figure["value"].as_f64() > Some(0.0)), "{report}");
     }
 }
