@@ -3,7 +3,7 @@
 //! Each set has a client of its own. A credential provider of `object_store` would not learn of a
 //! refusal, nor the caller which set was refused.
 
-use std::mem::take;
+use std::mem::{replace, take};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
 use std::sync::{Arc, Once};
 use std::thread;
@@ -56,6 +56,8 @@ impl Client {
 
 struct Known {
     in_force: Arc<Client>,
+    /// In force before. The new credentials may be allowed less, such as only to read.
+    former: Arc<Client>,
     newest: Arc<Client>,
     /// After each reading of the file, one call tries the newest credentials first.
     is_trial_due: bool,
@@ -70,7 +72,8 @@ pub(super) struct Clients {
 impl Clients {
     pub(super) fn new(builder: AmazonS3Builder, server: &Server) -> anyhow::Result<Self> {
         let newest = Client::new(&builder, server.credentials.clone())?;
-        let known = Known { in_force: newest.clone(), newest, is_trial_due: false };
+        let (in_force, former) = (newest.clone(), newest.clone());
+        let known = Known { in_force, former, newest, is_trial_due: false };
         let (reread, asked) = mpsc::sync_channel(WAITING_CALLS_MAX);
         let clients = Self { known: Arc::new(Mutex::new(known)), reread };
         let (known, server) = (clients.known.clone(), server.clone());
@@ -85,16 +88,20 @@ impl Clients {
         &self,
         request: impl Fn(AmazonS3) -> F,
     ) -> Result<T, ObjectError> {
-        let (first, in_force) = {
-            let Known { in_force, newest, is_trial_due } = &mut *self.known.lock();
-            (if take(is_trial_due) { newest.clone() } else { in_force.clone() }, in_force.clone())
+        let (first, second) = {
+            let Known { in_force, former, newest, is_trial_due } = &mut *self.known.lock();
+            if take(is_trial_due) && !Arc::ptr_eq(newest, in_force) {
+                (newest.clone(), in_force.clone())
+            } else {
+                (in_force.clone(), former.clone())
+            }
         };
         let refusal = match self.attempt(&first, request(first.bucket.clone())).await {
             Err(error) if error.kind == ObjectFailure::Refused => error,
             outcome => return outcome,
         };
-        if !Arc::ptr_eq(&first, &in_force) {
-            let outcome = self.attempt(&in_force, request(in_force.bucket.clone())).await;
+        if !Arc::ptr_eq(&first, &second) {
+            let outcome = self.attempt(&second, request(second.bucket.clone())).await;
             if !outcome.as_ref().is_err_and(|error| error.kind == ObjectFailure::Refused) {
                 let warn = || warn!("the bucket's former credentials stay in use: {refusal}");
                 first.warning.call_once(warn);
@@ -122,9 +129,9 @@ impl Clients {
     ) -> Result<T, ObjectError> {
         let outcome = request.await.map_err(|error| client.hide(error));
         let has_worked = !outcome.as_ref().is_err_and(|error| error.kind != ObjectFailure::Lost);
-        let Known { in_force, newest, .. } = &mut *self.known.lock();
+        let Known { in_force, former, newest, .. } = &mut *self.known.lock();
         if has_worked && Arc::ptr_eq(client, newest) && !Arc::ptr_eq(client, in_force) {
-            *in_force = client.clone();
+            *former = replace(in_force, client.clone());
             info!("the bucket has accepted the new credentials");
         }
         outcome

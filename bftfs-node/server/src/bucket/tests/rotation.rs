@@ -119,6 +119,19 @@ fn no_call_fails_for_an_old_key_if_the_file_has_the_new_one() {
     }
 }
 
+/// As when the new key may only read.
+#[test]
+fn the_former_key_makes_a_call_that_the_new_one_may_not() {
+    let provider = Provider::new();
+    let bucket = open(&provider.file());
+    provider.install(&provider.settings("new"));
+    provider.accept("new");
+    bucket.get("tag/1", 0..1).unwrap();
+    provider.take_seen();
+    provider.accept("old");
+    assert_eq!((bucket.put("tag/1", "x".into()), &*provider.take_seen()), (Ok(()), "new old"));
+}
+
 #[test]
 fn a_switched_link_is_followed() {
     let provider = Provider::new();
@@ -186,8 +199,8 @@ fn the_old_key_serves_until_the_new_one_has_worked() {
     assert!(tried.is_some());
     provider.accept("new");
     assert_eq!(bucket.delete("tag/1"), Ok(()));
-    provider.accept("old");
-    assert_fails(bucket.delete("tag/1"), Refused, "ExpiredToken");
+    provider.take_seen();
+    assert_eq!((bucket.delete("tag/1"), &*provider.take_seen()), (Ok(()), "new"));
 }
 
 #[test]
