@@ -7,9 +7,10 @@ use anyhow::ensure;
 /// Refuses such a path, unless earlier releases have put backups there.
 pub(super) fn check(path: &Path) -> anyhow::Result<()> {
     let shown = path.to_string_lossy();
+    // Docker makes a directory in place of a file that it should mount and does not find.
     ensure!(
-        !shown.ends_with(".toml") || path.exists(),
-        "cannot find {shown}: name a file with the settings of a bucket, or a directory"
+        !shown.ends_with(".toml") || path.join("backups").exists(),
+        "cannot find the file {shown}: name a file of settings, or a directory of another name"
     );
     let Some(advice) = advice(&shown) else { return Ok(()) };
     let mut files = path.join("backups").read_dir().into_iter().flatten().flatten();

@@ -30,9 +30,9 @@ pub(super) enum Access {
 pub(super) trait Place: Debug {
     /// Its name in messages.
     fn shown(&self) -> String;
-    /// Its name wherever the command runs. Nothing that is stored there can change it.
-    fn address(&self) -> OsString {
-        self.shown().into()
+    /// Its names wherever the command runs. Nothing that is stored there can change the first.
+    fn addresses(&self) -> Vec<OsString> {
+        vec![self.shown().into()]
     }
     fn directory(&self) -> Option<&Path> {
         None

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf, absolute};
 use rustix::process::geteuid;
 use tracing::warn;
 
-use super::series::Series;
+use super::series::{KEYS, Series};
 use crate::tools::owner::{as_owner, owner_can_write};
 
 /// Calls `take` as the replica's user if the directory is that user's. Nobody else is given the
@@ -54,10 +54,7 @@ fn other_user(dir: &Path) -> Option<u32> {
 fn is_all_of(dir: &Path, key: Option<&str>, user: u32) -> bool {
     let is_own = |path: &PathBuf| path.metadata().ok().is_none_or(|it| it.uid() == user);
     let own = dir.join(key.unwrap_or_default());
-    [dir.join("lock"), dir.join("keys"), own.join("packs"), own.join("backups")].iter().all(
-        |path| {
-            is_own(path)
-                && path.read_dir().into_iter().flatten().flatten().all(|it| is_own(&it.path()))
-        },
-    )
+    [dir.join("lock"), dir.join(KEYS), own.join("packs"), own.join("backups")].iter().all(|path| {
+        is_own(path) && path.read_dir().into_iter().flatten().flatten().all(|it| is_own(&it.path()))
+    })
 }

@@ -42,14 +42,13 @@ impl Key {
     /// No error quotes the text.
     pub(super) fn parse(text: &str) -> anyhow::Result<Self> {
         let text = text.to_ascii_lowercase();
+        let (id, secret) = text.rsplit_once('-').unwrap_or_default();
         ensure!(
-            !is_id(&text) || text.split('-').next() == Some(VERSION),
+            !is_id(id) || id.split('-').next() == Some(VERSION),
             "`encryption_key` is of a later format: use a later release"
         );
-        let key = text.rsplit_once('-').and_then(|(id, secret)| {
-            Some(Self::new(Hex::from_hex(secret).ok()?.as_bytes())).filter(|key| key.id == id)
-        });
-        key.context(
+        let key = Hex::from_hex(secret).ok().map(|secret| Self::new(secret.as_bytes()));
+        key.filter(|key| key.id == id).context(
             "`encryption_key` is mistyped, or is no key of `bftfs-node backup new-key`: compare it \
              with your copy",
         )
@@ -65,6 +64,8 @@ impl Key {
 
 /// Whether a name can be the id of a key of any version.
 pub(super) fn is_id(name: &str) -> bool {
-    name.strip_prefix("bftfs").is_some_and(|rest| rest.starts_with(|c: char| c.is_ascii_digit()))
-        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+    let parts = name.strip_prefix("bftfs").and_then(|rest| rest.split_once('-'));
+    parts.is_some_and(|(version, id)| {
+        version.parse::<u8>().is_ok() && id.len() == 16 && u64::from_str_radix(id, 16).is_ok()
+    })
 }

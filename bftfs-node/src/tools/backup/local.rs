@@ -25,8 +25,9 @@ impl Place for Local {
         self.0.display().to_string()
     }
 
-    fn address(&self) -> OsString {
-        PathBuf::from_iter(absolute(&self.0).as_ref().unwrap_or(&self.0).components()).into()
+    fn addresses(&self) -> Vec<OsString> {
+        let written = absolute(&self.0).map(|path| PathBuf::from_iter(path.components()));
+        [written, self.0.canonicalize()].into_iter().flatten().map(OsString::from).collect()
     }
 
     fn directory(&self) -> Option<&Path> {
@@ -56,7 +57,7 @@ impl Place for Local {
             packs.make()?;
             backups.make()?;
         }
-        let shown = path.display();
+        let shown = self.0.display();
         match fs::metadata(backups.dir()) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => bail!(
                 "{shown} is not a directory of backups: name one that `bftfs-node backup --to` has \

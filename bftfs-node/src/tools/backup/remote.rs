@@ -69,7 +69,7 @@ impl Place for Arc<Lock> {
     }
 
     fn open(&self, below: &str, access: Access) -> anyhow::Result<Folders> {
-        let shown = format!("{}/{below}", self.shown()).trim_end_matches('/').to_owned();
+        let shown = self.shown();
         let [backups, packs] = ["backups", "packs"].map(|name| format!("{below}{name}"));
         ensure!(
             access == Access::Create
@@ -83,7 +83,8 @@ impl Place for Arc<Lock> {
         let backups = BucketFolder::new(self.clone(), backups, None);
         let packs = BucketFolder::new(self.clone(), packs, doomed);
         let lock = Box::new(self.clone());
-        Ok(Folders { identity: shown.clone().into(), shown, backups, packs, _lock: lock })
+        let identity = format!("{shown}/{below}").trim_end_matches('/').into();
+        Ok(Folders { identity, shown, backups, packs, _lock: lock })
     }
 }
 

@@ -20,7 +20,9 @@ use super::packs::{PACK_BYTES, sentinel};
 use super::{address, remote};
 
 /// The folder with an empty file for each key that was used.
-const KEYS: &str = "keys";
+pub(super) const KEYS: &str = "bftfs-keys";
+/// A key's own folder has a [`KEYS`] too, with a file whose name is this and the id.
+const INSIDE: &str = "folder-of-";
 
 #[derive(Debug)]
 pub(super) struct Series {
@@ -53,8 +55,31 @@ impl Series {
         self.key.as_ref().map(|key| key.id.as_str())
     }
 
+    /// Fails if the place is itself the folder of a key, whose files would pass for damaged ones.
     fn keys(&self) -> anyhow::Result<Vec<String>> {
-        Ok(self.place.names(KEYS)?.into_iter().filter(|name| is_id(name)).collect())
+        let (names, place) = (self.place.names(KEYS)?, self.place.shown());
+        let own = names.iter().filter_map(|name| name.strip_prefix(INSIDE));
+        if let Some(id) =
+            own.chain(place.trim_end_matches('/').rsplit('/').next()).find(|it| is_id(it))
+        {
+            bail!(
+                "{place} has backups that are encrypted with the key {id}: name a file of settings \
+                 with that key, and with the `directory` or `prefix` above the folder {id}"
+            );
+        }
+        Ok(names.into_iter().filter(|name| is_id(name)).collect())
+    }
+
+    /// The newest backup of these series, and its key.
+    fn newest<'a>(
+        &self,
+        series: impl Iterator<Item = Option<&'a str>>,
+    ) -> anyhow::Result<Option<(Ordered, Option<&'a str>)>> {
+        let mut newest = None;
+        for id in series {
+            newest = newest.max(self.backups(id)?.pop().map(|backup| (backup, id)));
+        }
+        Ok(newest)
     }
 
     fn backups(&self, id: Option<&str>) -> anyhow::Result<Vec<Ordered>> {
@@ -77,11 +102,11 @@ impl Series {
 
     /// Fails if all backups need other settings. Returns a warning if the newest does.
     fn look_around(&self, access: Access) -> anyhow::Result<Option<String>> {
-        let (keys, mut newest) = (self.keys()?, None);
-        for id in keys.iter().map(|id| Some(&id[..])).chain([None]).filter(|id| *id != self.id()) {
-            newest = newest.max(self.backups(id)?.pop().map(|backup| (backup, id)));
-        }
-        let Some((newest, id)) = newest else { return Ok(None) };
+        let keys = self.keys()?;
+        let all = keys.iter().map(|id| Some(&id[..])).chain([None]);
+        let Some((newest, id)) = self.newest(all.filter(|id| *id != self.id()))? else {
+            return Ok(None);
+        };
         let own = self.backups(self.id())?.pop();
         if own.as_ref() >= Some(&newest) {
             return Ok(None);
@@ -101,24 +126,27 @@ impl Series {
         Ok(Some(why))
     }
 
-    /// A symbolic link to the id of the key with which the replica last backed up to this place.
-    /// Its owner does not matter, unlike that of a file in a data directory.
-    fn record(&self, data: &Path) -> PathBuf {
-        let name = blake3::hash(self.place.address().as_bytes());
-        data.join(format!("backup-key-{}", &name.to_hex()[..32]))
+    /// Symbolic links to the id of the key with which the replica last backed up to this place.
+    /// Their owner does not matter, unlike that of a file in a data directory.
+    fn records(&self, data: &Path) -> Vec<PathBuf> {
+        let hashes = self.place.addresses().into_iter().map(|it| blake3::hash(it.as_bytes()));
+        hashes.map(|hash| data.join(format!("backup-key-{}", &hash.to_hex()[..32]))).collect()
     }
 
     /// Refuses a backup without a key where one was used, and with another key unless `is_new`.
-    /// The data directory has the last word, since the keeper of the place can delete anything.
+    /// It also asks the data directory, since the keeper of the place can delete anything.
     pub(super) fn check_key(&self, data: &Path, is_new: bool) -> anyhow::Result<()> {
-        let used = match fs::read_link(self.record(data)) {
-            Ok(id) => vec![id.display().to_string()],
-            Err(_) => self.keys()?,
-        };
-        if used.is_empty() || self.id().is_some_and(|id| is_new || used.iter().any(|it| it == id)) {
-            return Ok(());
+        let keys = self.keys()?;
+        let newest = self.newest(keys.iter().map(|id| Some(&id[..])))?.and_then(|(_, id)| id);
+        let recorded = self.records(data).into_iter().filter_map(|it| fs::read_link(it).ok());
+        let mut used = Vec::from_iter(recorded.map(|id| id.display().to_string()));
+        used.extend(newest.map(str::to_owned));
+        if used.is_empty() && !keys.iter().any(|id| Some(&id[..]) == self.id()) {
+            used.clone_from(&keys);
         }
-        let (place, used) = (self.place.shown(), used.join(" or "));
+        let other = used.iter().find(|id| Some(&id[..]) != self.id());
+        let Some(used) = other.filter(|_| !is_new || self.key.is_none()) else { return Ok(()) };
+        let place = self.place.shown();
         let other = match self.key {
             Some(_) => "To begin again with the new key and a full backup, add --new-series",
             None => "Backups that are not encrypted need another directory or `prefix`",
@@ -134,19 +162,18 @@ impl Series {
     pub(super) fn note_key(&self, data: &Path) -> anyhow::Result<()> {
         let Some(id) = self.id() else { return Ok(()) };
         if !self.keys()?.iter().any(|it| it == id) {
+            self.place.touch(&format!("{id}/{KEYS}"), &format!("{INSIDE}{id}"))?;
             self.place.touch(KEYS, id)?;
             warn!("only the key {id} opens these backups: keep a copy of it on another machine");
         }
-        let record = self.record(data);
-        let write = || -> io::Result<()> {
+        let write = |record: &PathBuf| -> io::Result<()> {
             let new = record.with_extension("new");
             let _if_a_command_was_killed = fs::remove_file(&new);
-            symlink(id, &new).and_then(|()| fs::rename(new, &record))?;
+            symlink(id, &new).and_then(|()| fs::rename(new, record))?;
             fs::File::open(data)?.sync_all()
         };
-        if !fs::read_link(&record).is_ok_and(|known| known == Path::new(id))
-            && let Err(why) = write()
-        {
+        let is_outdated = |it: &&PathBuf| !fs::read_link(it).is_ok_and(|it| it == Path::new(id));
+        if let Err(why) = self.records(data).iter().filter(is_outdated).try_for_each(write) {
             let data = data.display();
             warn!("cannot record in {data} that these backups must stay encrypted: {why}");
         }

@@ -101,6 +101,9 @@ impl PackFiles {
             let unusable = || format!("{} cannot be used", folder.shown(name));
             faults.extend(outcome.with_context(unusable).err().map(|why| (name.clone(), why)));
         }
+        if found.is_none() && folder.key().is_some() {
+            found = List::join(folder, &self.names);
+        }
         (found, faults)
     }
 

@@ -23,6 +23,8 @@ pub(super) const BLOCKS_MAX: usize = 1 << 18;
 /// Size at which a pack of metadata is full, in bytes. It is held in memory, and read at once.
 pub(super) const METADATA_BYTES: u64 = 8 << 20;
 
+/// The units of a pack's two lists need not begin at the same bytes, so this is less than one.
+const JOINED_BYTES: usize = 512;
 /// In place of a digest, marks an entry for zeros that are no block.
 pub(super) const PADDING: Digest = Digest::ZERO;
 
@@ -86,10 +88,27 @@ impl List {
         Ok(list)
     }
 
+    /// Takes each part of an encrypted list from a file in which its units open. All files of a
+    /// pack end with the list.
+    pub(super) fn join(folder: &Folder, files: &[String]) -> Option<Self> {
+        let read = |back: usize, len: usize| {
+            let at = |file| folder.size(file).ok()?.checked_sub(back as u64);
+            files.iter().find_map(|file| folder.read(file, at(file)?, len).ok())
+        };
+        let count = Some(read(4, 4)?.get_u32_le() as usize).filter(|it| *it <= BLOCKS_MAX)?;
+        let parts = (1..=count * LISTED + 4).rev().step_by(JOINED_BYTES);
+        let parts = parts.map(|back| read(back, back.min(JOINED_BYTES)));
+        Self::parse(parts.collect::<Option<Vec<_>>>()?.concat().into()).ok()
+    }
+
     fn read(folder: &Folder, file: &str, at: u64, len: usize) -> anyhow::Result<Self> {
         let bytes = folder.read(file, at, len)?;
         let is_named = || file.starts_with(blake3::hash(&bytes).to_hex().as_str());
         ensure!(folder.key().is_some() || is_named(), DAMAGED);
+        Self::parse(bytes)
+    }
+
+    fn parse(bytes: Bytes) -> anyhow::Result<Self> {
         let lengths = || bytes.as_chunks().0.iter().map(|entry| parse_entry(entry).1);
         ensure!(lengths().all(|len| len as usize <= MAX_VALUE), DAMAGED);
         Ok(Self { blocks_bytes: lengths().map(u64::from).sum(), bytes })

@@ -8,8 +8,8 @@ use super::folder::{ARCHIVE, Place};
 
 fn refusal(settings: &Path) -> anyhow::Error {
     anyhow!(
-        "{} is a file, and this reduced build of bftfs-node opens no bucket: install the package, \
-         or build it with `cargo build --release`. {ARCHIVE}",
+        "{} is a file, and this reduced build of bftfs-node opens no bucket and reads no key: \
+         install the package, or build it with `cargo build --release`. {ARCHIVE}",
         settings.display()
     )
 }

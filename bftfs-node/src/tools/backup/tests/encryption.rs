@@ -7,6 +7,7 @@ use bftfs_store::encryption::{STORED_UNIT_BYTES, UNIT_BYTES};
 
 use super::*;
 use crate::tools::backup::folder::write_file;
+use crate::tools::backup::series::KEYS;
 
 fn encrypted() -> World {
     World { key: Some(Key::parse(KEY).unwrap()), ..World::new() }
@@ -134,6 +135,31 @@ fn swapped_files_and_units_are_damage_that_a_recheck_repairs() {
 }
 
 #[test]
+fn two_lists_that_are_damaged_in_different_places_cost_no_block() {
+    let mut world = encrypted();
+    (0..400).for_each(|block| world.write(block, 1000));
+    world.back_up();
+    let list = world.encrypted_files("list").remove(0);
+    flip(&list, 100);
+    flip_end(&list.with_extension("pack"), 5000);
+    let found = world.verify(&world.backups());
+    assert!(found.damages.len() == 2 && found.backups[0].error.is_none(), "{found:?}");
+    prune(&world.open(&world.backups()), &Policy::default()).unwrap();
+    assert!(world.verify(&world.backups()).is_intact());
+}
+
+#[test]
+fn the_data_directory_knows_the_place_behind_a_link() {
+    let mut world = encrypted();
+    world.back_up_checked(false).unwrap();
+    fs::remove_dir_all(world.backups().join(KEYS)).unwrap();
+    let [link, data] = ["link", "data"].map(|name| world.dir.path().join(name));
+    std::os::unix::fs::symlink(world.backups(), &link).unwrap();
+    world.key = None;
+    assert!(said(world.series(&link).check_key(&data, false)).contains("are encrypted"));
+}
+
+#[test]
 fn padding_is_not_dead_and_comes_back_with_a_lost_copy() {
     let mut world = encrypted();
     world.write(0, 1000);
@@ -200,4 +226,37 @@ fn earlier_series_stay_readable_but_are_not_taken_for_the_newest() {
     world.key.clone_from(&keys[2]);
     assert_eq!(world.series(&world.backups()).plain_backups().unwrap(), [""; 0]);
     assert!(world.verify(&world.backups()).is_intact());
+}
+
+/// `backup` prints this folder as the place to which it has added.
+#[test]
+fn the_folder_of_a_key_is_not_taken_for_damaged_plain_backups() {
+    let mut world = encrypted();
+    world.back_up_checked(false).unwrap();
+    let folder = world.backups().join(world.key.take().unwrap().id);
+    let (series, data) = (world.series(&folder), world.dir.path().join("data"));
+    let reads = [Access::Read, Access::Change].map(|access| series.open(access).is_ok());
+    let writes = series.check_key(&data, false).and_then(|()| series.open(Access::Create)).is_ok();
+    assert_eq!((reads, writes), ([false; 2], false));
+}
+
+#[test]
+fn a_former_key_is_refused_also_beside_a_new_data_directory() {
+    let mut world = encrypted();
+    let former = world.key.clone();
+    world.back_up_checked(false).unwrap();
+    world.key = other_key();
+    world.back_up_checked(true).unwrap();
+    world.key = former;
+    let elsewhere = record::memory();
+    assert!(world.series(&world.backups()).check_key(elsewhere.path(), false).is_err());
+}
+
+#[test]
+fn plain_backups_do_not_mind_a_file_named_keys() {
+    let mut world = World::new();
+    world.back_up_checked(false).unwrap();
+    fs::write(world.backups().join("keys"), "the operator's").unwrap();
+    world.series(&world.backups()).open(Access::Read).unwrap();
+    world.back_up_checked(false).unwrap();
 }
