@@ -41,9 +41,9 @@ const DISK_THREADS_MAX: usize = 32;
 
 impl ColdSettings {
     pub(crate) fn open(&self) -> anyhow::Result<OpenBucket> {
-        let Self { settle, keep_dead, scrub_bytes_per_second, .. } = *self;
+        let Self { settle, keep_dead, scrub_bytes_per_second, encrypt, .. } = *self;
         let objects = Arc::new(Bucket::open(self)?);
-        Ok(OpenBucket { objects, settle, keep_dead, scrub_bytes_per_second })
+        Ok(OpenBucket { objects, settle, keep_dead, scrub_bytes_per_second, encrypt })
     }
 }
 

@@ -14,12 +14,16 @@ pub fn site(data: &Path) -> Site {
     Site { buckets: Some(Arc::new(RealBuckets)), ..system::site(data) }
 }
 
+/// Opens the bucket that the path of `--cold` describes.
+pub fn open_bucket(settings: &Path) -> anyhow::Result<OpenBucket> {
+    ColdSettings::load(settings)?.open()
+}
+
 #[derive(Debug)]
 struct RealBuckets;
 
 impl Buckets for RealBuckets {
     fn open(&self, settings: &Path) -> io::Result<OpenBucket> {
-        let opened = ColdSettings::load(settings).and_then(|settings| settings.open());
-        opened.map_err(|error| io::Error::other(format!("{error:#}")))
+        open_bucket(settings).map_err(|error| io::Error::other(format!("{error:#}")))
     }
 }

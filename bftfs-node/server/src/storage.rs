@@ -4,11 +4,9 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
 use bftfs_net::cluster_file::parse_bytes;
-use bftfs_proto::codec;
-use bftfs_proto::engine::Record;
-use bftfs_proto::types::Seq;
-use bftfs_store::disk::IdentityFile;
-use bftfs_store::{DataOptions, FORMAT, Owner, data, remember_settings, system};
+use bftfs_store::{
+    COLD_FORMAT, DataOptions, ENCRYPTING_FORMAT, Owner, data, remember_settings, system,
+};
 use clap::Args;
 
 use crate::bucket::ColdSettings;
@@ -67,29 +65,10 @@ impl Storage {
 }
 
 fn enable_cold(settings: &Path, data: &Path, owner: &Owner) -> anyhow::Result<()> {
-    ColdSettings::load(settings)?;
-    if !IdentityFile::read(&system::disk(data), owner)
-        .is_ok_and(|identity| identity.format == FORMAT)
-    {
-        raise_if_empty(data, owner)?;
-    }
+    let encrypts = ColdSettings::load(settings)?.encrypt;
+    let format = if encrypts { ENCRYPTING_FORMAT } else { COLD_FORMAT };
+    ensure!(data::raise_if_empty(&site(data), owner, format)? >= COLD_FORMAT, COLD_NEEDS_LEVEL);
     let _lock = system::disk(data).lock()?;
     let failed = || format!("cannot note the place of cold packs in {}", data.display());
     remember_settings(&system::disk(data).sub("store"), settings).with_context(failed)
-}
-
-/// Reads the whole journal.
-fn raise_if_empty(data: &Path, owner: &Owner) -> anyhow::Result<()> {
-    let found = data::open_read_only(&site(data), owner)?;
-    if found.format < FORMAT {
-        // It learns the level only with a state, which may not fit its disk. And it has nothing
-        // that an earlier release would miss.
-        let is_first = |record: &Vec<u8>| {
-            codec::decode::<Record>(record).is_ok_and(|it| it.seq() == Some(Seq(1)))
-        };
-        let has_state = found.has_checkpoint()? || found.records?.iter().any(is_first);
-        ensure!(!has_state, COLD_NEEDS_LEVEL);
-        IdentityFile::raise(&system::disk(data), owner, FORMAT)?;
-    }
-    Ok(())
 }

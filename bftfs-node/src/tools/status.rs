@@ -13,7 +13,7 @@ use bftfs_node_server::ops::{Caught, Verdict, view_name};
 use bftfs_node_server::reservations::ReservationReport;
 use bftfs_ops::{OperatorCommand, ask};
 use bftfs_proto::replica::{DelayingClient, SlowPrimary};
-use bftfs_store::ColdReport;
+use bftfs_store::{ColdEncryption, ColdReport};
 use comfy_table::{Table, presets};
 use serde::Deserialize;
 
@@ -290,6 +290,16 @@ fn cold_lines(cold: &ColdReport, line: &mut impl FnMut(&str, String)) {
         line("dead objects", format!("{} MiB are kept", mebibytes(cold.dead_bytes)));
     }
     cold.name.iter().for_each(|name| line("cold name", name.clone()));
+    let plain = format!(
+        "{} objects with {} MiB are plain",
+        cold.plain_objects,
+        mebibytes(cold.plain_bytes)
+    );
+    match cold.encryption {
+        ColdEncryption::Off => {}
+        ColdEncryption::Waiting => line("encryption", format!("waits for level 5; {plain}")),
+        ColdEncryption::On => line("encryption", format!("on; {plain}")),
+    }
     if let objects @ 1.. = cold.unknown.objects {
         line("unknown", format!("{objects} objects: see `bftfs-node scrub --help`"));
     }

@@ -12,7 +12,7 @@ use crate::cluster_file::ClusterFile;
 /// What `--version` prints after the name of a program: the release, and the newest formats and
 /// level that it knows.
 pub const VERSION: &str =
-    concat!(env!("CARGO_PKG_VERSION"), " (disk 5, archive 2, wire bftfs/7, level 5)");
+    concat!(env!("CARGO_PKG_VERSION"), " (disk 6, archive 2, wire bftfs/7, level 5)");
 
 /// The wire versions that this program speaks, the newest first. None is ever taken out: a peer
 /// that shares none of them would be taken for one of [`FIRST`].

@@ -119,6 +119,8 @@ branches! {
     Transfer "transfer" "A replica has fetched a state.",
     Backup "backup" "A backup is complete.",
     Restore "restore" "The cluster is restored from it.",
+    Encryption "encryption" "A replica that encrypts has cold packs.",
+    Rewrite "rewrite" "It also has plain objects, from before.",
 }
 
 branches! {

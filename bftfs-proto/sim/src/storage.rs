@@ -2,7 +2,7 @@
 //!
 //! Only the device, the index table, the bucket and the clock are simulated. A run has troubles at
 //! first. Then all damage must be repaired, all files must read back, and after their removal all
-//! space must be free again. The checkers are I53 to I57.
+//! space must be free again. The checkers are I53 to I57, and C9.
 
 mod backups;
 mod bucket;
@@ -47,7 +47,7 @@ const GOAL_NANOS: u64 = 120 * SECOND;
 pub(crate) fn run(seed: u64, choices: &Choices) -> RunReport {
     assert!(choices.storage_fault.is_none() || cfg!(feature = "faults"), "built without faults");
     let mut rng = Rng::with_seed(seed);
-    let plan = Plan::of(&mut rng, choices.replicas, choices.storage_fault);
+    let plan = Plan::of(&mut rng, choices.replicas, choices.storage_fault).with_encryption(seed);
     let mut world = StorageWorld::new(plan, rng, choices.events);
     let ended =
         catch_unwind(AssertUnwindSafe(|| suffer(&mut world).and_then(|()| heal(&mut world))));
@@ -66,7 +66,11 @@ pub(crate) fn run(seed: u64, choices: &Choices) -> RunReport {
 fn suffer(world: &mut StorageWorld) -> Result<(), Violation> {
     let mut backup = None;
     while backup.is_some() || world.calls < CALLS && world.now < TROUBLES_NANOS {
+        let encrypted = world.plan.encrypts_at(world.now);
         world.run(TURN_NANOS)?;
+        if world.plan.all_crash && !encrypted && world.plan.encrypts_at(world.now) {
+            (0..world.machines.len()).for_each(|at| world.crash(at));
+        }
         if world.rng.u64(..world.plan.trouble_nanos) < TURN_NANOS {
             world.make_trouble()?;
         }
@@ -138,6 +142,15 @@ fn heal(world: &mut StorageWorld) -> Result<(), Violation> {
             repair(world, at)?;
         }
     }
+    // Damage may keep a pack for the previous checkpoint, which nobody can repair.
+    reach(world, "C9: plain objects remain", |world| {
+        all_run(world, |machine, process| {
+            let (counted, server) = (process.blocks.report().cold, machine.bucket.server());
+            let is_done = server.objects.keys().all(|name| name.ends_with("-e1.pack"))
+                && counted.is_none_or(|cold| cold.plain_objects == 0);
+            is_done || !server.forbids_plain || machine.is_harmed
+        })
+    })?;
     (world.phase, world.is_paused) = (Phase::TidyUp, false);
     reach(world, "I57: files cannot be read", |it| !it.programs.iter().any(Program::has_files))?;
     reach(world, "I54: removed files still take space", |world| {

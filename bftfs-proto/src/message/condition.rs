@@ -28,4 +28,6 @@ pub struct ColdObjects {
     pub count: u64,
     /// Their total size.
     pub bytes: u64,
+    /// It encrypts them, so they cannot be read without the secret of its data directory.
+    pub are_encrypted: bool,
 }

@@ -47,6 +47,8 @@ pub struct OpenBucket {
     pub keep_dead: Duration,
     /// The rate at which it is scrubbed without a request; 0 for never.
     pub scrub_bytes_per_second: u64,
+    /// Its settings forbid plain uploads.
+    pub encrypt: bool,
 }
 
 /// Opens buckets.

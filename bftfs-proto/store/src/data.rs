@@ -11,16 +11,19 @@ use std::path::Path;
 
 use bftfs_host::Remains;
 use bftfs_proto::codec;
+use bftfs_proto::engine::Record;
 use bftfs_proto::level::first_level;
+use bftfs_proto::types::Seq;
 use tracing::{info, warn};
 
 use crate::cold::objects::remember_settings;
 use crate::device::DirectoryLock;
-use crate::disk::{Disk, IdentityFile, Seal, UNFINISHED};
+use crate::disk::{Blob, Disk, IdentityFile, Seal, UNFINISHED};
 use crate::error::DataError;
-use crate::format::{FORMAT, Owner, format_at};
+use crate::format::{COLD_FORMAT, ENCRYPTING_FORMAT, Owner, format_at};
 use crate::journal::{self, DurableMark, Entry, Gap, Journal};
-use crate::layout::superblock::{LoadedCheckpoint, Superblock};
+use crate::layout::object::ObjectNames;
+use crate::layout::superblock::{LoadedCheckpoint, SLOTS, Superblock};
 use crate::options::{DataOptions, SyncPolicy};
 use crate::records;
 use crate::site::Site;
@@ -126,6 +129,9 @@ pub fn format_with(
     if exists(disk, "identity")? {
         return Err(DataError::Taken(path.to_owned()));
     }
+    if !exists(disk, UNFINISHED)? {
+        require_secret(disk, None)?;
+    }
     create(site, identity, options, records, fill, lock)
 }
 
@@ -141,12 +147,11 @@ pub fn format_with(
 pub fn open(site: &Site, identity: &Owner, options: &DataOptions) -> Result<Opened, DataError> {
     assert!(options.segment_bytes > 0 && options.segment_bytes.is_multiple_of(4096), "whole pages");
     let (disk, path) = (&site.disk, site.disk.dir());
-    if !exists(disk, "identity")? {
-        return Err(DataError::Missing { path: path.to_owned(), expected: *identity });
-    }
+    require_identity(disk, identity)?;
     let lock = disk.lock()?;
     disk.device().keep_out_others(path)?;
-    let seal = Seal::new(&IdentityFile::read(disk, identity)?.secret);
+    let seal = IdentityFile::read(disk, identity)?.seal();
+    require_secret(disk, Some(&seal))?;
     let mark = DurableMark::read(disk, &seal, options.durability)?;
     let journal = disk.sub("journal").with(options.durability);
     let mut found = journal::read(&journal, &seal, mark.group())?;
@@ -229,13 +234,11 @@ impl ReadOnlyData {
 /// # Errors
 /// As [`open`], except that damage to the journal and the store is reported later.
 pub fn open_read_only(site: &Site, identity: &Owner) -> Result<ReadOnlyData, DataError> {
-    let (disk, path) = (&site.disk, site.disk.dir());
-    if !exists(disk, "identity")? {
-        return Err(DataError::Missing { path: path.to_owned(), expected: *identity });
-    }
+    let disk = &site.disk;
+    require_identity(disk, identity)?;
     let lock = disk.lock()?;
-    let IdentityFile { secret, format, .. } = IdentityFile::read(disk, identity)?;
-    let seal = Seal::new(&secret);
+    let (seal, format) = IdentityFile::read(disk, identity).map(|it| (it.seal(), it.format))?;
+    require_secret(disk, Some(&seal))?;
     let options = DataOptions { read_only: true, ..DataOptions::new(SyncPolicy::Always) };
     let mark = DurableMark::read(disk, &seal, options.durability)?;
     let journal = disk.sub("journal").with(options.durability);
@@ -246,6 +249,46 @@ pub fn open_read_only(site: &Site, identity: &Owner) -> Result<ReadOnlyData, Dat
     };
     let journal = journal::Gaps { lost: found.lost, torn: found.torn };
     Ok(ReadOnlyData { records, format, journal, store: site.sub("store"), seal, options, lock })
+}
+
+/// Gives a directory without a state this format at once: it learns the level only with a state,
+/// which may not fit its disk, and it has nothing that an earlier release would miss. Returns the
+/// format that the directory has then. It may read the whole journal.
+pub fn raise_if_empty(site: &Site, owner: &Owner, format: u32) -> Result<u32, DataError> {
+    if IdentityFile::read(&site.disk, owner).is_ok_and(|found| found.format >= format) {
+        return Ok(format);
+    }
+    let found = open_read_only(site, owner)?;
+    let is_first =
+        |record: &Vec<u8>| codec::decode::<Record>(record).is_ok_and(|it| it.seq() == Some(Seq(1)));
+    if found.has_checkpoint()? || !found.records.is_ok_and(|all| !all.iter().any(is_first)) {
+        return Ok(found.format);
+    }
+    IdentityFile::raise(&site.disk, owner, format).map(|()| format)
+}
+
+fn require_identity(disk: &Disk, expected: &Owner) -> Result<(), DataError> {
+    if exists(disk, "identity")? {
+        return Ok(());
+    }
+    if !exists(disk, UNFINISHED)? {
+        require_secret(disk, None)?;
+    }
+    Err(DataError::Missing { path: disk.dir().to_owned(), expected: *expected })
+}
+
+/// Refuses a store with encrypted objects if there is no secret, or if both superblocks name the
+/// same other one. Damage to them does not look like that.
+fn require_secret(disk: &Disk, seal: Option<&Seal>) -> Result<(), DataError> {
+    let store = disk.sub("store");
+    let [first, second] = SLOTS.map(|slot| Blob::unverified_tag(&store, slot).ok());
+    let other = first.filter(|tag| Some(*tag) == second && *tag != Seal::OPEN.tag);
+    let is_wrong = seal.is_none_or(|seal| other.is_some_and(|tag| tag != seal.tag));
+    let encrypts = |names: ObjectNames| names.listed.iter().any(|name| name.is_encrypted);
+    if is_wrong && ObjectNames::read(&store).is_ok_and(encrypts) {
+        return Err(DataError::Secret(disk.path("identity")));
+    }
+    Ok(())
 }
 
 /// Opens the data directory and creates it if necessary.
@@ -281,13 +324,13 @@ fn create(
         remove_unfinished(&store)?;
     }
     store::create(&store.disk, &seal)?;
-    let mut level = first_level(&identity.cluster);
-    let is_cold = fill.as_ref().is_some_and(|fill| fill.cold.is_some());
+    let level = first_level(&identity.cluster);
+    let mut format = format_at(level);
     if let Some(fill) = fill {
-        let brought = create_filled(site, seal, *options, &lock, fill)?;
+        let (brought, needed) = create_filled(site, seal, *options, &lock, fill)?;
+        format = format.max(needed);
         if brought > level {
             info!("these files are of level {brought}: every replica needs a program that has it");
-            level = brought;
         }
     }
     DurableMark::create(disk, &seal)?;
@@ -299,18 +342,18 @@ fn create(
         journal.append(records).map_err(DataError::io("write the journal in", path))?;
     }
 
-    let format = if is_cold { FORMAT } else { format_at(level) };
     IdentityFile { identity: *identity, secret, format }.write(disk)
 }
 
-/// Replaces the empty store with one that `fill` writes to, and returns what that returns.
+/// Replaces the empty store with one that `fill` writes to. Returns what that returns, and the
+/// format that the store needs.
 fn create_filled(
     site: &Site,
     seal: Seal,
     options: DataOptions,
     lock: &DirectoryLock,
     Fill { write, cold }: Fill<'_>,
-) -> Result<u32, DataError> {
+) -> Result<(u32, u32), DataError> {
     let (disk, new, dir) = (&site.disk, site.sub("store.new"), site.disk.path("store"));
     if exists(disk, "store.new")? {
         // Left by an interrupted attempt.
@@ -323,6 +366,8 @@ fn create_filled(
     }
     let options = DataOptions { cold: cold.is_some(), ..options };
     let (mut store, _) = Store::open(&new, seal, options, lock.clone())?;
+    let cold_format = if store.awaits_format() { ENCRYPTING_FORMAT } else { COLD_FORMAT };
+    store.follow_format(cold_format);
     store.start()?;
     let filled = write(&mut store).inspect_err(|_| store.finish_upload());
     let filled = filled.and_then(move |level| store.close_filled().map(|()| level));
@@ -338,7 +383,8 @@ fn create_filled(
         disk.rename("store.new", "store")?;
         disk.sync_names()
     };
-    replace().map(|()| level).map_err(DataError::io("replace", &dir))
+    let format = if cold.is_some() { cold_format } else { format_at(level) };
+    replace().map(|()| (level, format)).map_err(DataError::io("replace", &dir))
 }
 
 fn exists(disk: &Disk, name: &str) -> Result<bool, DataError> {

@@ -14,5 +14,6 @@ pub use self::files::{Disk, DiskFile, SECTOR};
 pub use self::identity::IdentityFile;
 pub(crate) use self::identity::UNFINISHED;
 pub use self::seal::Seal;
+pub(crate) use self::seal::tag_name;
 #[cfg(test)]
 pub(crate) use self::tests::open_identity_for_tests;

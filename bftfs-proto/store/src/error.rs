@@ -45,7 +45,7 @@ pub enum DataError {
     Taken(PathBuf),
     /// Written by another version of this program.
     #[error(
-        "{} has format {found}, this program knows formats {BASE_FORMAT} and {FORMAT}: {}",
+        "{} has format {found}, this program knows formats {BASE_FORMAT} to {FORMAT}: {}",
         path.display(), way_on(*found)
     )]
     Format {
@@ -90,6 +90,13 @@ pub enum DataError {
         /// The kind of damage.
         reason: String,
     },
+    /// The secret with which the store has encrypted its cold packs is not there.
+    #[error(
+        "{} is missing, or is that of another data directory, so the cold packs cannot be \
+         decrypted. Nothing was changed: put the right file back or, if there are other replicas, \
+         move the whole directory away and run `bftfs-node recover`", .0.display()
+    )]
+    Secret(PathBuf),
 }
 
 /// What to do with a directory of another format.

@@ -7,7 +7,11 @@ use bftfs_state::Digest;
 use serde::{Deserialize, Serialize};
 
 /// The newest format of a data directory. That of a directory is that of its `identity`.
-pub const FORMAT: u32 = 5;
+pub const FORMAT: u32 = ENCRYPTING_FORMAT;
+/// The format of a directory that encrypts its cold packs, and of no other.
+pub const ENCRYPTING_FORMAT: u32 = 6;
+/// The first format with cold packs.
+pub const COLD_FORMAT: u32 = 5;
 /// The format of a directory below level 3, and of each file whose encoding has not changed since.
 pub(crate) const BASE_FORMAT: u32 = 4;
 /// The format of release 0905bbe, which is only exported.
@@ -15,7 +19,7 @@ pub const FIRST_FORMAT: u32 = 2;
 
 /// The format of a directory at this agreed level. All releases that know the level can open it.
 pub(crate) const fn format_at(level: u32) -> u32 {
-    if Feature::DiskFormat5.holds_at(level) { FORMAT } else { BASE_FORMAT }
+    if Feature::DiskFormat5.holds_at(level) { COLD_FORMAT } else { BASE_FORMAT }
 }
 
 /// The owner of a data directory.

@@ -4,3 +4,4 @@ pub(crate) mod bookmark;
 pub(crate) mod object;
 pub(crate) mod pack;
 pub(crate) mod superblock;
+pub(crate) mod window;

@@ -49,6 +49,8 @@ pub trait Runtime: fmt::Debug + Send + Sync {
     /// The caller is about to block until the tasks of this name have made `is_done` true. A
     /// runtime without threads must step them now.
     fn yield_to(&self, _name: &str, _is_done: &dyn Fn() -> bool) {}
+    /// Fills nonces with bytes that repeat in no other call or process.
+    fn fill_random(&self, bytes: &mut [u8]) -> io::Result<()>;
     /// Ends the process with this status and message.
     fn exit(&self, status: i32, why: &str) -> !;
 }

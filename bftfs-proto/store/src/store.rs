@@ -27,9 +27,11 @@ use crate::blocks::entries::EntryWriter;
 use crate::blocks::handles::{Reader, StoreBlocks, StoreContents};
 use crate::blocks::stamp::IndexStamp;
 use crate::cold::reads::IfCold;
+use crate::cold::report::ColdEncryption;
 use crate::device::{DirectoryLock, StoreDefect};
 use crate::disk::{Disk, Seal};
 use crate::error::DataError;
+use crate::format::ENCRYPTING_FORMAT;
 use crate::index::packs::{Obsolete, Tier};
 use crate::layout::pack;
 use crate::layout::superblock::{LoadedCheckpoint, Superblock, roots_of};
@@ -101,6 +103,18 @@ pub(crate) fn create(disk: &Disk, seal: &Seal) -> Result<(), DataError> {
 }
 
 impl Store {
+    /// Whether its settings ask for encryption, for which the directory lacks the format.
+    pub(crate) fn awaits_format(&self) -> bool {
+        self.shared.encryption() == ColdEncryption::Waiting
+    }
+
+    /// The directory has this format durably, or will be removed unless it gets it.
+    pub(crate) fn follow_format(&self, format: u32) {
+        if format >= ENCRYPTING_FORMAT {
+            self.shared.cold().begin_encrypting();
+        }
+    }
+
     /// Returns a handle with which other threads read blocks.
     #[must_use]
     pub fn reader(&self) -> Reader {

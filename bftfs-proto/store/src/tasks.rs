@@ -6,5 +6,6 @@ pub(crate) mod cold_reader;
 pub(crate) mod early;
 pub(crate) mod mover;
 pub(crate) mod prober;
+mod rewrite;
 pub(crate) mod scrub;
 mod unknown;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bftfs_proto::codec;
 use bftfs_proto::engine::Snapshots;
+use bftfs_proto::level::Feature;
 use bftfs_proto::types::{Mono, Seq};
 use parking_lot::Mutex;
 use tracing::warn;
@@ -13,7 +14,7 @@ use tracing::warn;
 use crate::device::StoreDefect;
 use crate::disk::IdentityFile;
 use crate::error::DataError;
-use crate::format::{BASE_FORMAT, Owner, format_at};
+use crate::format::{BASE_FORMAT, ENCRYPTING_FORMAT, Owner, format_at};
 use crate::runtime::{Alarm, NextStep, SECOND, Worker};
 use crate::site::Site;
 use crate::store::{NewCheckpoint, Store};
@@ -50,6 +51,8 @@ pub struct StoreWriter {
     task: Arc<Mutex<WriterTask>>,
     /// The format that the data directory has at least before the next checkpoint is written.
     format: u32,
+    /// Its cold packs are to be encrypted, which needs another format.
+    awaits_format: bool,
 }
 
 #[derive(Debug)]
@@ -72,6 +75,7 @@ impl StoreWriter {
     ) -> io::Result<Self> {
         let (alarm, jobs) = (Arc::<Alarm>::default(), Arc::<Mutex<_>>::default());
         let idle_at = site.runtime.now().mono.after(IDLE_NANOS);
+        let awaits_format = store.awaits_format();
         let task = WriterTask {
             store,
             site: site.clone(),
@@ -84,13 +88,15 @@ impl StoreWriter {
         let own = task.clone();
         let step = move || own.lock().step(&done);
         let worker = site.runtime.spawn("store", alarm.clone(), Box::new(step))?;
-        Ok(Self { worker, alarm, jobs, task, format: BASE_FORMAT })
+        Ok(Self { worker, alarm, jobs, task, format: BASE_FORMAT, awaits_format })
     }
 
     /// Gives the data directory the format of a level that is agreed and cannot be undone.
     pub fn follow_level(&mut self, level: u32) {
-        if self.format < format_at(level) {
-            self.format = format_at(level);
+        let encrypts = self.awaits_format && Feature::DiskFormat6.holds_at(level);
+        let format = if encrypts { ENCRYPTING_FORMAT } else { format_at(level) };
+        if self.format < format {
+            self.format = format;
             self.send(Job::RaiseFormat(self.format));
         }
     }
@@ -147,6 +153,7 @@ impl WriterTask {
             }
             Some(Job::RaiseFormat(format)) => {
                 IdentityFile::raise(&self.site.disk, &self.owner, format)?;
+                self.store.follow_format(format);
             }
             Some(Job::Checkpoint(snapshots)) => {
                 let Snapshots { root, ref trees, ref added, ref freed, rewrite } = *snapshots;

@@ -1,5 +1,6 @@
 //! Buckets without the feature `cold`: their settings are refused, so none can exist.
 
+use std::convert::Infallible;
 use std::path::Path;
 
 use anyhow::{Result, bail};
@@ -7,7 +8,11 @@ use bftfs_store::bucket::OpenBucket;
 
 /// The settings of a bucket.
 #[derive(Debug)]
-pub enum NoSettings {}
+pub struct NoSettings {
+    /// Whether cold packs are to be encrypted.
+    pub encrypt: bool,
+    never: Infallible,
+}
 pub use NoSettings as ColdSettings;
 
 impl NoSettings {
@@ -21,6 +26,6 @@ impl NoSettings {
     }
 
     pub(crate) fn open(&self) -> Result<OpenBucket> {
-        match *self {}
+        match self.never {}
     }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use bftfs_fs::Capacity;
 use bftfs_ops::metrics::Metrics;
+use bftfs_store::ColdEncryption;
 
 use super::report::{Agreed, StatusReport};
 use crate::history::HistoryReport;
@@ -71,6 +72,10 @@ pub(super) fn process(report: &StatusReport, metrics: &mut Metrics) {
     }
     let help = "Size of the dead objects that are kept for a time";
     metrics.gauge("cold_dead_bytes", help, &[], number(cold.dead_bytes));
+    let encrypts = number(u64::from(cold.encryption == ColdEncryption::On));
+    metrics.gauge("cold_encrypts", "1 if new cold packs are encrypted", &[], encrypts);
+    let help = "Size of the objects that are not encrypted, live or dead";
+    metrics.gauge("cold_plain_bytes", help, &[], number(cold.plain_bytes));
     let help = "Objects below the name of this replica that it does not know";
     metrics.gauge("cold_unknown_objects", help, &[], number(cold.unknown.objects));
     let fails = number(u64::from(cold.problem.is_some()));

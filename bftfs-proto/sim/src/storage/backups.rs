@@ -128,6 +128,9 @@ impl StorageWorld {
         };
         self.begin_anew();
         for machine in &mut self.machines {
+            if self.plan.encrypts_at(self.now) {
+                machine.set_line(true);
+            }
             machine.device.files().fuse = self.rng.bool().then(|| self.rng.u32(..120));
             while let Some((end, _)) = machine.run(|machine| {
                 let (site, owner) = (machine.site(self.now).0, machine.owner(&self.cluster));

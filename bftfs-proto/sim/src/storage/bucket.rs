@@ -1,6 +1,6 @@
 //! A bucket in memory, which may be down, full, rotten, or lose its answers and latest objects.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
@@ -8,6 +8,7 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use bftfs_store::bucket::{BucketCalls, BucketError, Buckets, NamePage, OpenBucket};
+use bftfs_store::encryption::STORED_UNIT_BYTES;
 use bftfs_store::runtime::Runtime;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
@@ -30,6 +31,10 @@ pub(super) struct Server {
     /// Reads of these bytes fail, as with a server that has checksums of its own.
     pub(super) unreadable: BTreeMap<String, u64>,
     pub(super) outage: Option<Outage>,
+    /// Whether the settings have `encrypt = true`, and whether the data directory ever met that.
+    pub(super) has_line: bool,
+    pub(super) forbids_plain: bool,
+    nonces: BTreeSet<[u8; 12]>,
     /// The clock of the present process, and when each object that it has put will be durable.
     clock: Option<Arc<dyn Runtime>>,
     unsettled: Vec<(String, u128)>,
@@ -42,6 +47,18 @@ impl Server {
 
     fn nanos(&self) -> u128 {
         self.clock.as_ref().map_or(0, |clock| clock.now().mono.0.into())
+    }
+
+    /// C9: once encryption is on, nothing arrives in plain, and no nonce arrives twice.
+    fn check_secrecy(&mut self, name: &str, bytes: &[u8]) {
+        if self.forbids_plain {
+            // The header of a block of 32 KiB.
+            let has_header = bytes.windows(8).take(1 << 16).any(|it| it == b"\x01\0\0\0\0\x80\0\0");
+            assert!(name.ends_with("-e1.pack") && !has_header, "C9: {name} is plain");
+            for nonce in bytes.chunks(STORED_UNIT_BYTES).filter_map(<[u8]>::first_chunk) {
+                assert!(self.nonces.insert(*nonce), "C9: {name} repeats a nonce");
+            }
+        }
     }
 
     /// The server loses the objects that have not settled. That is no fault of a bucket (C3).
@@ -94,12 +111,14 @@ impl Buckets for SimBucket {
             // Nothing in some runs, and seconds in others.
             keep_dead: (4 * self.settle).min(Duration::from_secs(5)),
             scrub_bytes_per_second: 1 << 20,
+            encrypt: self.server().has_line,
         })
     }
 }
 
 impl BucketCalls for SimBucket {
     fn put(&self, name: &str, bytes: Bytes) -> Result<(), BucketError> {
+        self.server().check_secrecy(name, &bytes);
         self.fail_if(&[Outage::Down, Outage::Full])?;
         let until = self.server().nanos() + self.settle.as_nanos();
         self.server().unsettled.push((name.into(), until));

@@ -16,9 +16,10 @@ use bftfs_proto::message::StateRoot;
 use bftfs_proto::replica::Setup;
 use bftfs_proto::types::{ReplicaId, Seq};
 use bftfs_store::device::Device as _;
-use bftfs_store::disk::Disk;
+use bftfs_store::disk::{Disk, IdentityFile};
 use bftfs_store::{
-    DataError, DataOptions, Owner, Site, SyncPolicy, data, records, remember_settings,
+    DataError, DataOptions, ENCRYPTING_FORMAT, Owner, Site, SyncPolicy, data, records,
+    remember_settings,
 };
 use fastrand::Rng;
 
@@ -137,6 +138,7 @@ impl Machine {
         (self.has_open_tail, self.may_lack_tail) = (false, false);
         self.device.remove_directory(Path::new(DATA)).expect("the disk works");
         self.bucket.server().objects.clear();
+        self.bucket.server().forbids_plain = false;
         let begun = is_lost.then(|| records::entry(&Record::Recovery(Recovery::Begun)));
         let made =
             data::format(&self.site(0).0, &self.owner(cluster), &self.options, begun.as_slice());
@@ -153,6 +155,13 @@ impl Machine {
         self.found_generation = checks::generation(&self.device);
         self.device.files().was_full = false;
         if self.options.cold {
+            if plan.encrypts_at(nanos) {
+                // The operator may lose the line once the directory remembers it.
+                let found = IdentityFile::read(&site.disk, &owner)?;
+                let has_line = found.format < ENCRYPTING_FORMAT || self.rng.bool();
+                self.set_line(has_line);
+                data::raise_if_empty(&site, &owner, ENCRYPTING_FORMAT)?;
+            }
             remember_settings(&site.disk.sub("store"), Path::new(BUCKET))?;
         }
         let mut opened = data::open(&site, &owner, &self.options)?;
@@ -192,6 +201,12 @@ impl Machine {
         self.process = Some(Process::new(host, opened, &site, runtime, owner)?);
         self.is_overfull = false;
         Ok(())
+    }
+
+    /// Writes `encrypt = true` into the settings, or loses it. Neither allows a plain upload.
+    pub(super) fn set_line(&self, has_line: bool) {
+        let mut server = self.bucket.server();
+        (server.has_line, server.forbids_plain) = (has_line, true);
     }
 
     pub(super) fn cut_power(&mut self) {

@@ -36,6 +36,8 @@ pub(super) struct Plan {
     /// Whether the cluster is restored from its first backup.
     pub(super) restores: bool,
     pub(super) fault: Option<StorageFault>,
+    /// From this time on, each start finds `encrypt = true`, until the directory remembers it.
+    pub(super) encrypts_from: Option<u64>,
 }
 
 pub(super) fn signer(number: u32) -> Signer {
@@ -67,7 +69,24 @@ impl Plan {
             trouble_nanos: rng.u64(200 * MILLI..SECOND),
             restores: rng.u8(..3) == 0,
             fault,
+            encrypts_from: None,
         }
+    }
+
+    /// Of three seeds, one stays plain, one encrypts, and one begins to during the run. Past faults
+    /// are searched for in plain.
+    pub(super) fn with_encryption(self, seed: u64) -> Self {
+        let later = Rng::with_seed(!seed).u64(SECOND..6 * SECOND);
+        let from = match seed % 3 {
+            0 => None,
+            1 => Some(0),
+            _ => Some(later),
+        };
+        Self { encrypts_from: from.filter(|_| self.fault.is_none()), ..self }
+    }
+
+    pub(super) fn encrypts_at(&self, nanos: u64) -> bool {
+        self.encrypts_from.is_some_and(|from| from <= nanos)
     }
 
     pub(super) fn cluster(&self, name: &str) -> Cluster {

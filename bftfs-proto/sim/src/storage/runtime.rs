@@ -160,6 +160,11 @@ impl Runtime for SimRuntime {
         }
     }
 
+    fn fill_random(&self, bytes: &mut [u8]) -> io::Result<()> {
+        self.0.lock().rng.fill(bytes);
+        Ok(())
+    }
+
     fn exit(&self, _: i32, why: &str) -> ! {
         resume_unwind(Box::new(Exit(why.into())))
     }

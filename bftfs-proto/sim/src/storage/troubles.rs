@@ -64,7 +64,7 @@ impl StorageWorld {
     }
 
     /// The process is killed, or the power fails.
-    fn crash(&mut self, at: usize) {
+    pub(super) fn crash(&mut self, at: usize) {
         let (machine, is_cut) = (&mut self.machines[at], self.rng.bool());
         (machine.process, machine.due) = (None, self.now + self.rng.u64(..SECOND));
         if is_cut {

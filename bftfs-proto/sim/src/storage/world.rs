@@ -13,6 +13,7 @@ use bftfs_proto::engine::{Input, To};
 use bftfs_proto::frame::{Verified, verify};
 use bftfs_proto::message::{Message, StateRoot};
 use bftfs_proto::types::{Mono, Principal, Seq};
+use bftfs_store::ColdEncryption;
 use fastrand::Rng;
 
 use super::checks;
@@ -226,7 +227,12 @@ impl StorageWorld {
         if let Some(report) = process.as_ref().map(|process| process.blocks.report()) {
             self.seen.extend((report.contents.repaired > 0).then_some(Ordeal::Repair));
             self.seen.extend((report.contents.moved_bytes > 0).then_some(Ordeal::Cleaning));
-            self.seen.extend(report.cold.filter(|it| it.packs > 0).map(|_| Ordeal::ColdPack));
+            if let Some(cold) = report.cold.filter(|it| it.packs > 0) {
+                let encrypts = cold.encryption == ColdEncryption::On;
+                self.seen.insert(Ordeal::ColdPack);
+                self.seen.extend(encrypts.then_some(Ordeal::Encryption));
+                self.seen.extend((encrypts && cold.plain_objects > 0).then_some(Ordeal::Rewrite));
+            }
         }
         // Reading reports damage, which the replica should mostly have to find by itself.
         let (is_harmed, roots) = (*is_harmed, [root.sessions, root.service]);

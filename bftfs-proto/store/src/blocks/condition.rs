@@ -4,6 +4,7 @@ use bftfs_proto::message::{ColdObjects, Condition};
 
 use super::handles::StoreBlocks;
 use crate::cold::health::BucketCall;
+use crate::cold::report::ColdEncryption;
 use crate::index::packs::Tier;
 
 /// A bucket that is slow or full, or refuses deletions, still gives what it has.
@@ -19,6 +20,7 @@ impl StoreBlocks {
         let doubts = |tier| self.0.passes(tier).doubt.is_open();
         let [local_bytes, bytes] = [Tier::Local, Tier::Cold].map(|tier| index.packs.bytes(tier).0);
         let count = index.packs.of(Tier::Cold).len() as u64;
+        let are_encrypted = self.0.encryption() == ColdEncryption::On;
         // There may be more than are remembered.
         let lacking = index.damaged.digests().len().max(usize::from(!index.damaged.is_empty()));
         Condition {
@@ -27,7 +29,7 @@ impl StoreBlocks {
             bucket_fails,
             needs_scrub: doubts(Tier::Local) || cold.is_some() && doubts(Tier::Cold),
             stored_bytes: local_bytes + bytes,
-            cold: cold.map(|_| ColdObjects { name: self.0.seal.tag, count, bytes }),
+            cold: cold.map(|_| ColdObjects { name: self.0.seal.tag, count, bytes, are_encrypted }),
         }
     }
 }

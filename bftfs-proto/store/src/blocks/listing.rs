@@ -11,6 +11,7 @@ use crate::cold::reads::WindowKey;
 use crate::index::packs::{Pack, PackHome, Tier};
 use crate::layout::object::{LONG_WINDOW, WINDOW};
 use crate::layout::pack::{self, BlockPlace};
+use crate::layout::window::PackWindow;
 
 /// The blocks of a pack. Waits for the bucket only if the list of a cold one is damaged.
 pub(crate) fn list(map: &BlockMap, id: u32, pack: &Pack) -> io::Result<Vec<BlockPlace>> {
@@ -71,7 +72,7 @@ pub(super) fn write_list(map: &BlockMap, id: u32, len: u64, blocks: &[BlockPlace
 pub(crate) struct PackReader {
     home: PackHome,
     /// The result of the last GET, if the pack is cold.
-    window: Option<(WindowKey, Result<Bytes, BucketError>)>,
+    window: Option<(WindowKey, Result<PackWindow, BucketError>)>,
     window_bytes: u64,
 }
 

@@ -17,6 +17,7 @@ use super::passes::Passes;
 use crate::bucket::is_refused;
 use crate::cold::objects::ColdStore;
 use crate::cold::reads::IfCold;
+use crate::cold::report::ColdEncryption;
 use crate::disk::{Disk, Seal};
 use crate::index::packs::{PackHome, Tier};
 use crate::index::rules::Index;
@@ -157,6 +158,15 @@ impl BlockMap {
     pub(crate) fn waiting_bytes(&self) -> u64 {
         let index = self.index();
         index.going_cold().filter(|_| self.options.cold).map(|(_, pack)| pack.sizes.len).sum()
+    }
+
+    pub(crate) fn encryption(&self) -> ColdEncryption {
+        self.cold.as_ref().map(|cold| cold.encryption()).unwrap_or_default()
+    }
+
+    /// Whether packs go cold now. If not, it is of no use to wait for the room that they take.
+    pub(crate) fn uploads(&self) -> bool {
+        self.options.cold && self.encryption() != ColdEncryption::Waiting
     }
 
     pub(super) fn with_table<T>(

@@ -20,13 +20,15 @@ use super::failures::{FailedReads, Verdict};
 use super::health::{BucketCall, BucketHealth};
 use super::loose::LooseObjects;
 use super::reads::{ColdReads, IfCold, Located, READER, WindowKey};
-use super::report::UnknownReport;
+use super::report::{ColdEncryption, UnknownReport};
 use crate::bucket::{BucketError, NamePage, OpenBucket, UNAVAILABLE, to_io};
-use crate::disk::{Blob, Disk, Seal};
+use crate::disk::{Blob, Disk, Seal, tag_name};
+use crate::encryption::MasterKey;
 use crate::error::DataError;
 use crate::layout::object::{DIRECTORY, LISTED, LOOSE, ObjectName, ObjectNames, STRIDE};
 use crate::layout::pack::{self, BlockPlace};
 use crate::layout::superblock::SLOTS;
+use crate::layout::window::PackWindow;
 use crate::options::DataOptions;
 use crate::runtime::{Runtime, SECOND};
 use crate::site::Site;
@@ -54,10 +56,6 @@ fn open_bucket(store: &Site) -> io::Result<OpenBucket> {
     let path = store.disk.sub(DIRECTORY).open(SETTINGS)?.read_all()?;
     let buckets = store.buckets.as_ref().ok_or(io::ErrorKind::Unsupported)?;
     buckets.open(OsStr::from_bytes(&path).as_ref())
-}
-
-fn tag_name(tag: [u8; 16]) -> String {
-    format!("{:032x}", u128::from_be_bytes(tag))
 }
 
 /// Deletes all objects of a store that no replica has run with. Its secret may be lost.
@@ -95,6 +93,10 @@ pub(crate) struct ColdStore {
     /// The refused objects that this tool has done without, if it may.
     skipped: Option<Mutex<BTreeSet<ObjectName>>>,
     seal: Seal,
+    master_key: MasterKey,
+    encryption: Mutex<ColdEncryption>,
+    /// The plain objects that may exist, from before their upload until their deletion.
+    plain: Mutex<BTreeSet<ObjectName>>,
     lists: Disk,
     pub(crate) reads: ColdReads,
     health: BucketHealth,
@@ -128,7 +130,16 @@ impl ColdStore {
         if !options.cold || !names.listed.is_empty() {
             bucket.objects.expect_tag(&tag_name(seal.tag));
         }
+        let encryption = match (seal.encrypts, bucket.encrypt) {
+            (true, _) => ColdEncryption::On,
+            (false, true) => ColdEncryption::Waiting,
+            (false, false) => ColdEncryption::Off,
+        };
+        let plain = names.listed.iter().chain(&names.loose).filter(|name| !name.is_encrypted);
         Ok(Some(Arc::new(Self {
+            master_key: seal.master_key(),
+            encryption: Mutex::new(encryption),
+            plain: Mutex::new(plain.copied().collect()),
             loose: LooseObjects::new(store.disk.sub(DIRECTORY), bucket.keep_dead),
             bucket,
             runtime: store.runtime.clone(),
@@ -149,6 +160,20 @@ impl ColdStore {
         self.loose.resume(ObjectNames::read(store)?);
         info!("cold packs are in {}, below {}/", self.bucket.objects, self.tag());
         self.lists.sync_names()
+    }
+
+    pub(crate) fn encryption(&self) -> ColdEncryption {
+        *self.encryption.lock()
+    }
+
+    pub(crate) fn begin_encrypting(&self) {
+        *self.encryption.lock() = ColdEncryption::On;
+    }
+
+    /// The number and the size of the plain objects.
+    pub(crate) fn plain(&self) -> (usize, u64) {
+        let plain = self.plain.lock();
+        (plain.len(), plain.iter().map(|name| name.len).sum())
     }
 
     pub(crate) fn close(&self) {
@@ -186,7 +211,7 @@ impl ColdStore {
     }
 
     pub(crate) fn tag(&self) -> String {
-        tag_name(self.seal.tag)
+        self.seal.cold_name()
     }
 
     fn key(&self, name: ObjectName) -> String {
@@ -198,11 +223,18 @@ impl ColdStore {
     }
 
     /// Uploads an object, after its list is durable as a loose one (C3).
-    pub(crate) fn put(&self, name: ObjectName, list: &[u8], bytes: Bytes) -> io::Result<()> {
+    pub(crate) fn put(&self, name: ObjectName, list: &[u8], mut bytes: Vec<u8>) -> io::Result<()> {
         write_file(&self.lists, &name.file(LOOSE), list)?;
+        if name.is_encrypted {
+            let key = self.master_key.object(&self.key(name));
+            bytes = key.encrypt(&bytes, |nonces| self.runtime.fill_random(nonces))?;
+        } else {
+            assert_eq!(self.encryption(), ColdEncryption::Off, "C9: {name:?} is plain");
+            self.plain.lock().insert(name);
+        }
         self.loose.insert(name);
         self.with_failures(|failures| failures.forget(name));
-        let put = || self.bucket.objects.put(&self.key(name), bytes);
+        let put = || self.bucket.objects.put(&self.key(name), bytes.into());
         self.health
             .watch(BucketCall::Put, name.len, put)
             .map_err(|why| io::Error::new(UNAVAILABLE, why))
@@ -237,6 +269,7 @@ impl ColdStore {
                 let delete = || self.bucket.objects.delete(&self.key(name));
                 let deleted = self.health.watch(BucketCall::Delete, 0, delete);
                 deleted.map_err(|why| io::Error::new(UNAVAILABLE, why))?;
+                self.plain.lock().remove(&name);
                 // If the file stays, the next run deletes the object again.
                 drop(self.lists.remove(&name.file(LOOSE)));
             }
@@ -261,8 +294,23 @@ impl ColdStore {
         deleted.map_err(|why| io::Error::new(UNAVAILABLE, why))
     }
 
+    /// Reads a range of a pack with one request. The errors are those of [`Self::get_stored`].
+    pub(crate) fn get(
+        &self,
+        name: ObjectName,
+        range: Range<u64>,
+    ) -> Result<PackWindow, BucketError> {
+        let range = name.stored_range(range);
+        let stored = self.get_stored(name, range.clone())?;
+        Ok(name.decode(&self.tag(), &self.master_key, range.start, stored))
+    }
+
     /// No error is [`BucketError::Broken`], and only that of a bad object is a refusal.
-    pub(crate) fn get(&self, name: ObjectName, range: Range<u64>) -> Result<Bytes, BucketError> {
+    pub(crate) fn get_stored(
+        &self,
+        name: ObjectName,
+        range: Range<u64>,
+    ) -> Result<Bytes, BucketError> {
         let may_pass = |error: &_| self.is_of_tool && matches!(error, BucketError::Unavailable(_));
         let got = self.patiently(|| self.get_once(name, range.clone()), may_pass);
         if let (Err(BucketError::Refused(why)), true) = (&got, self.is_of_tool) {
@@ -375,22 +423,19 @@ impl ColdStore {
         result
     }
 
-    /// Copies a block out of what a GET from `start` gave, and verifies it.
+    /// Takes a block out of what a GET gave, and verifies it.
     pub(crate) fn cut(
         &self,
-        WindowKey { name, start, .. }: WindowKey,
-        window: &Result<Bytes, BucketError>,
+        WindowKey { name, .. }: WindowKey,
+        window: &Result<PackWindow, BucketError>,
         block: &BlockPlace,
     ) -> io::Result<Bytes> {
-        let from = usize::try_from(block.at - start).map_err(io::Error::other)?;
-        let bytes = window.as_ref().map_err(to_io)?.get(from..from + block.len as usize);
-        bytes.filter(|it| is_block(&block.digest, it)).map(Bytes::copy_from_slice).ok_or_else(
-            || {
-                let (BlockPlace { digest, at, .. }, object) = (block, self.describe(name));
-                let what = format!("block {digest} at byte {at} of {object} is damaged");
-                io::Error::new(io::ErrorKind::InvalidData, what)
-            },
-        )
+        let BlockPlace { digest, at, len } = *block;
+        let bytes = window.as_ref().map_err(to_io)?.detach(at..at + u64::from(len));
+        bytes.filter(|it| is_block(&digest, it)).ok_or_else(|| {
+            let what = format!("block {digest} at byte {at} of {} is damaged", self.describe(name));
+            io::Error::new(io::ErrorKind::InvalidData, what)
+        })
     }
 
     /// Reads a block through the cache of windows. The flag tells that the object has it intact:
@@ -433,7 +478,8 @@ impl ColdStore {
                 Err(BucketError::Refused(_)) if may_omit => continue,
                 window => window.map_err(|error| to_io(&error))?,
             };
-            for (stored, at) in window.as_chunks::<STRIDE>().0.iter().zip(range.step_by(STRIDE)) {
+            for at in range.step_by(STRIDE) {
+                let Some(stored) = window.get(at..at + STRIDE as u64) else { continue };
                 let (header, bytes) = stored.split_at(pack::HEADER);
                 let (digest, at) = (value_digest(bytes), at + pack::HEADER as u64);
                 let is_intact = header == pack::encode(len, &digest);
@@ -442,7 +488,7 @@ impl ColdStore {
         }
         let list = pack::encode_list(&blocks, name.len, &self.seal)?;
         // Not `create`: the pack may have been given up meanwhile.
-        if ObjectName::new(name.id, name.len, &list) == name
+        if ObjectName::new(name.id, name.len, &list, name.is_encrypted) == name
             && mends
             && let Ok(file) = self.lists.reopen(&name.file(LISTED))
         {

@@ -17,6 +17,7 @@ use tokio::sync::Notify;
 use crate::bucket::{BucketError, UNAVAILABLE};
 use crate::layout::object::{ObjectName, SHORT_WINDOW, WINDOW};
 use crate::layout::pack::BlockPlace;
+use crate::layout::window::PackWindow;
 use crate::runtime::Alarm;
 
 /// The name of the tasks that get windows.
@@ -81,7 +82,7 @@ pub(super) enum Located {
     Window(WindowBytes),
 }
 
-type WindowBytes = Arc<OnceLock<Result<Bytes, BucketError>>>;
+type WindowBytes = Arc<OnceLock<Result<PackWindow, BucketError>>>;
 
 #[derive(Debug, Default)]
 struct ColdWindow {
@@ -323,7 +324,7 @@ impl ColdReads {
     pub(crate) fn complete(
         &self,
         key: WindowKey,
-        result: &Result<Bytes, BucketError>,
+        result: &Result<PackWindow, BucketError>,
     ) -> Vec<BlockPlace> {
         let windows = &mut *self.windows.lock();
         let window = windows.all.get_mut(&key).expect("a window stays while it is read");
@@ -384,7 +385,7 @@ mod tests {
     fn asked_for(blocks: impl IntoIterator<Item = u64>, if_cold: IfCold) -> u64 {
         let (reads, stride) = (ColdReads::new(0), SHORT_WINDOW / 2);
         for at in blocks.into_iter().map(|block| block * stride) {
-            let key = reads.window_for(ObjectName::new(1, 64 * WINDOW, &[]), at);
+            let key = reads.window_for(ObjectName::new(1, 64 * WINDOW, &[], false), at);
             drop(reads.locate(
                 key,
                 &BlockPlace { digest: Digest::ZERO, at, len: 0 },

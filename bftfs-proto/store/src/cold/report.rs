@@ -20,6 +20,25 @@ pub struct ColdReport {
     pub problem: Option<String>,
     /// The objects below its name that it does not know.
     pub unknown: UnknownReport,
+    /// Whether new objects are encrypted.
+    pub encryption: ColdEncryption,
+    /// Number of the objects that it knows which are not encrypted, live or dead.
+    pub plain_objects: usize,
+    /// Their total size.
+    pub plain_bytes: u64,
+}
+
+/// How a store uploads its packs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum ColdEncryption {
+    /// In plain.
+    #[default]
+    Off,
+    /// Not at all: they are to be encrypted, which the level does not allow yet.
+    Waiting,
+    /// Encrypted, and so for good.
+    On,
 }
 
 /// The result of the last listing of the bucket.

@@ -115,7 +115,7 @@ fn the_directory_of_another_replica_or_cluster_is_refused() {
 
 #[test]
 fn other_formats_are_refused() {
-    for format in [1, 2, 3, FORMAT + 1] {
+    for format in [1, 2, 3, crate::FORMAT + 1] {
         let dir = used();
         let (payload, seal) = open_identity_for_tests(dir.path());
         let superblock = [7, 0, 0, 0];
@@ -131,7 +131,7 @@ fn other_formats_are_refused() {
             fs::write(&path, bytes).unwrap();
             let before = crate::system::record::files(dir.path());
             let refused = message(open_it(&dir));
-            let said = format!("has format {format}, this program knows formats 4 and 5");
+            let said = format!("has format {format}, this program knows formats 4 to 6");
             assert!(refused.contains(&said) && refused.contains("bftfs-node export"), "{refused}");
             assert_eq!(crate::system::record::files(dir.path()), before, "nothing is changed");
             fs::write(&path, whole).unwrap();

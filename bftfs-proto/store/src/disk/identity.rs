@@ -1,6 +1,6 @@
 //! The file `identity`: the owner of a data directory, and the directory's secret.
 
-use std::io;
+use std::{fmt, io};
 
 use serde::{Deserialize, Serialize};
 
@@ -8,10 +8,10 @@ use super::blob::Blob;
 use super::files::Disk;
 use super::seal::Seal;
 use crate::error::DataError;
-use crate::format::{BASE_FORMAT, FORMAT, Owner};
+use crate::format::{BASE_FORMAT, COLD_FORMAT, ENCRYPTING_FORMAT, Owner};
 
 /// The contents of `identity`.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Serialize, Deserialize)]
 pub struct IdentityFile {
     pub(crate) identity: Owner,
     /// The [`Seal`] is derived from it.
@@ -19,6 +19,12 @@ pub struct IdentityFile {
     /// The format of the directory. It is in the frame of the file, not in the payload.
     #[serde(skip)]
     pub format: u32,
+}
+
+impl fmt::Debug for IdentityFile {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "the identity of {}, in format {}", self.identity, self.format)
+    }
 }
 
 /// Becomes `identity` when the directory is complete. No replica has run where it exists.
@@ -33,24 +39,47 @@ const IDENTITY_MAX: usize = 1 << 10;
 impl IdentityFile {
     /// Reads the identity of the data directory, which must belong to `expected`.
     pub fn read(disk: &Disk, expected: &Owner) -> Result<Self, DataError> {
-        // In this order, because a running replica may raise the format in between.
-        match Self::read_as(BASE_FORMAT, disk, expected) {
-            Err(DataError::Format { found: FORMAT, .. }) => Self::read_as(FORMAT, disk, expected),
-            other => other,
-        }
+        Self::read_copy(disk, "identity")?.of(disk, expected)
     }
 
     /// The same for a directory of this format.
     pub fn read_as(format: u32, disk: &Disk, expected: &Owner) -> Result<Self, DataError> {
-        let (file, seal) = (disk.path("identity"), Seal { format, ..Seal::OPEN });
-        let payload = Blob::read(disk, "identity", &IDENTITY_MAGIC, &seal, IDENTITY_MAX)?;
+        Self::decode(format, disk, "identity")?.of(disk, expected)
+    }
+
+    /// Reads any replica's identity from a file of any name.
+    pub fn read_copy(disk: &Disk, name: &str) -> Result<Self, DataError> {
+        let mut format = BASE_FORMAT;
+        // Upwards, because a running replica may raise the format in between.
+        loop {
+            format = match Self::decode(format, disk, name) {
+                Err(DataError::Format {
+                    found: next @ (COLD_FORMAT | ENCRYPTING_FORMAT), ..
+                }) if next > format => next,
+                other => return other,
+            };
+        }
+    }
+
+    fn decode(format: u32, disk: &Disk, name: &str) -> Result<Self, DataError> {
+        let seal = Seal { format, ..Seal::OPEN };
+        let payload = Blob::read(disk, name, &IDENTITY_MAGIC, &seal, IDENTITY_MAX)?;
         let found: Self = postcard::from_bytes(&payload)
-            .map_err(|_| DataError::damaged(&file, "its contents cannot be read"))?;
-        if found.identity != *expected {
-            let (found, expected) = (found.identity, *expected);
+            .map_err(|_| DataError::damaged(&disk.path(name), "its contents cannot be read"))?;
+        Ok(Self { format, ..found })
+    }
+
+    fn of(self, disk: &Disk, expected: &Owner) -> Result<Self, DataError> {
+        if self.identity != *expected {
+            let (found, expected) = (self.identity, *expected);
             return Err(DataError::Foreign { path: disk.dir().to_owned(), found, expected });
         }
-        Ok(Self { format, ..found })
+        Ok(self)
+    }
+
+    /// The keys of the directory.
+    pub fn seal(&self) -> Seal {
+        Seal { encrypts: self.format >= ENCRYPTING_FORMAT, ..Seal::new(&self.secret) }
     }
 
     /// Writes `identity` in the data directory atomically.

@@ -8,13 +8,18 @@ use std::io;
 use std::ops::Range;
 
 use bftfs_proto::contents::PIECE_BYTES;
+use bytes::Bytes;
 
 use super::pack;
+use super::window::PackWindow;
 use crate::disk::Disk;
+use crate::encryption::{MasterKey, Plaintext, stored_len, stored_range};
 
 pub(crate) const DIRECTORY: &str = "cold";
 pub(crate) const LISTED: &str = "list";
 pub(crate) const LOOSE: &str = "loose";
+/// In the name of an object, this stands for version 1 of the encrypted form.
+const ENCRYPTED: &str = "e1";
 /// Size of each block of an object with its header, in bytes.
 pub(crate) const STRIDE: usize = pack::HEADER + PIECE_BYTES;
 /// Bytes that one GET reads for a block, for blocks in sequence, and for a pass over an object.
@@ -26,19 +31,22 @@ pub(crate) const LONG_WINDOW: u64 = 8 * WINDOW;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct ObjectName {
     pub(crate) id: u32,
+    /// The length of the pack. An encrypted object is longer.
     pub(crate) len: u64,
     /// The beginning of the hash of its list, which is keyed by the directory's secret.
     hash: u64,
+    pub(crate) is_encrypted: bool,
 }
 
 impl ObjectName {
-    pub(crate) fn new(id: u32, len: u64, list: &[u8]) -> Self {
+    pub(crate) fn new(id: u32, len: u64, list: &[u8], is_encrypted: bool) -> Self {
         let hash = *blake3::hash(list).as_bytes().first_chunk().expect("it has 32 bytes");
-        Self { id, len, hash: u64::from_be_bytes(hash) }
+        Self { id, len, hash: u64::from_be_bytes(hash), is_encrypted }
     }
 
     pub(crate) fn file(self, extension: &str) -> String {
-        format!("{:010}-{}-{:016x}.{extension}", self.id, self.len, self.hash)
+        let form = if self.is_encrypted { format!("-{ENCRYPTED}") } else { String::new() };
+        format!("{:010}-{}-{:016x}{form}.{extension}", self.id, self.len, self.hash)
     }
 
     /// The file which says that the object is dead since so many seconds after 1970.
@@ -65,8 +73,23 @@ impl ObjectName {
     fn parse(file: &str, extension: &str) -> Option<Self> {
         let mut parts = file.split(['-', '.']);
         let (id, len) = (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
-        let name = Self { id, len, hash: u64::from_str_radix(parts.next()?, 16).ok()? };
+        let hash = u64::from_str_radix(parts.next()?, 16).ok()?;
+        let name = Self { id, len, hash, is_encrypted: parts.next() == Some(ENCRYPTED) };
         (name.file(extension) == file).then_some(name)
+    }
+
+    /// The bytes of the object that have this range of the pack.
+    pub(crate) fn stored_range(self, range: Range<u64>) -> Range<u64> {
+        if self.is_encrypted { stored_range(&range, stored_len(self.len)) } else { range }
+    }
+
+    /// What the object's bytes from `at` on have of the pack.
+    pub(crate) fn decode(self, tag: &str, key: &MasterKey, at: u64, stored: Bytes) -> PackWindow {
+        if self.is_encrypted {
+            PackWindow::decrypt(&key.object(&self.key(tag)), at, &stored)
+        } else {
+            PackWindow::Plain(Plaintext::whole(at, stored))
+        }
     }
 
     /// The window of this size that has the byte `at`.

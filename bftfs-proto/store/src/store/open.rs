@@ -103,7 +103,10 @@ impl<'a> Found<'a> {
         let upload = self.objects.loose.iter().find(|name| (name.id, name.len) == (id, len));
         match self.cold.as_ref().zip(upload) {
             _ if self.options.others => "; other replicas have its blocks".to_owned(),
-            Some((cold, name)) => format!("; {} may be a copy of it", cold.describe(*name)),
+            Some((cold, name)) => format!(
+                "; {} may be a copy of it, which `bftfs-node copy-pack` fetches",
+                cold.describe(*name)
+            ),
             None => String::new(),
         }
     }

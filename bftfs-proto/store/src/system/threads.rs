@@ -5,6 +5,7 @@ use std::time::{Duration, Instant, SystemTime};
 use std::{io, process, thread};
 
 use bftfs_proto::types::{Mono, Now, Wall};
+use ring::rand::{SecureRandom as _, SystemRandom};
 
 use crate::runtime::{Alarm, BackgroundTask, NextStep, Runtime, Worker};
 
@@ -59,6 +60,10 @@ impl Runtime for Threads {
 
     fn sleep(&self, nanos: u64) {
         thread::sleep(Duration::from_nanos(nanos));
+    }
+
+    fn fill_random(&self, bytes: &mut [u8]) -> io::Result<()> {
+        SystemRandom::new().fill(bytes).map_err(|_| io::Error::other("getrandom(2) has failed"))
     }
 
     fn exit(&self, status: i32, why: &str) -> ! {

@@ -85,7 +85,7 @@ fn candidates(
 
 /// Appends the needed blocks of a pack to the current one, and forgets the others. Damaged blocks
 /// stay, and their pack with them, until they are repaired.
-fn empty(
+pub(super) fn empty(
     shared: &Shared,
     id: u32,
     pack: &Pack,

@@ -6,12 +6,14 @@ use std::io;
 use bftfs_proto::types::{Mono, Now, Wall};
 
 use super::clean::clean;
+use super::rewrite::Rewriter;
 use super::unknown::UnknownSearch;
 use crate::blocks::append::Shared;
 use crate::blocks::listing;
 use crate::bucket::{BucketError, to_io, tolerate};
 use crate::cold::backoff::Backoff;
 use crate::cold::health::BucketCall;
+use crate::cold::report::ColdEncryption;
 use crate::disk::DiskFile;
 use crate::index::packs::{Pack, PackHome, Tier};
 use crate::layout::object::ObjectName;
@@ -33,6 +35,7 @@ pub(crate) struct Mover {
     distrusts_until: Mono,
     next_cleaning: Mono,
     unknown: UnknownSearch,
+    rewriter: Rewriter,
     backoff: Backoff,
 }
 
@@ -69,6 +72,8 @@ impl Mover {
             let has_room = shared.disk.has_free(needed)
                 && !demand.is_short
                 && !calls.into_iter().any(|call| shared.cold().fails(call));
+            busy |= has_room && tolerate(self.rewriter.step(shared, needed, now()))?;
+            let has_room = has_room && shared.disk.has_free(needed);
             let budget = if has_room { shared.options.pack_bytes } else { 0 };
             tolerate(clean(shared, Tier::Cold, budget).map(|()| true))?;
             let has_cleaned = shared.index().packs.of(Tier::Cold).len() < packs;
@@ -82,7 +87,7 @@ impl Mover {
     }
 
     fn upload(&mut self, shared: &Shared, now: impl Fn() -> Mono) -> io::Result<bool> {
-        if !shared.options.cold || self.distrusts_until > now() {
+        if !shared.uploads() || self.distrusts_until > now() {
             return Ok(false);
         }
         let (cold, index) = (shared.cold(), shared.index());
@@ -98,7 +103,7 @@ impl Mover {
         };
         let blocks = shared.with_unlisted(*id, pack, listing::list(shared, *id, pack)?)?;
         let list = pack::encode_list(&blocks, sizes.len, &shared.seal)?;
-        let name = ObjectName::new(*id, sizes.len, &list);
+        let name = ObjectName::new(*id, sizes.len, &list, cold.encryption() == ColdEncryption::On);
         let bytes = read_local(file, &(0..name.len))?;
         // The next scrub of these blocks may be months away.
         for block in &blocks {
@@ -110,7 +115,7 @@ impl Mover {
                 shared.mark_unread(block.digest, &io::Error::other(what));
             }
         }
-        match cold.put(name, &list, bytes.into()) {
+        match cold.put(name, &list, bytes) {
             // The list has no room. The packs that were uploaded make some, or the operator does.
             Err(error) if error.kind() == io::ErrorKind::StorageFull => return Ok(false),
             put => put?,
@@ -130,8 +135,10 @@ impl Mover {
         let home = shared.index().packs.of(Tier::Local).get(&name.id).map(|pack| pack.home.clone());
         let Some(PackHome::Local(file)) = home else { return Ok(true) };
         for range in name.long_windows() {
-            match cold.get(name, range.clone()) {
-                Ok(bytes) if bytes == read_local(&file, &range)? => {}
+            // An encrypted object ends with a unit that may be empty.
+            let end = range.end + u64::from(name.is_encrypted && range.end == name.len);
+            match cold.get(name, range.start..end) {
+                Ok(window) if window.equals(range.start, &read_local(&file, &range)?) => {}
                 Err(error @ BucketError::Unavailable(_)) => return Err(to_io(&error)),
                 other => {
                     let problem = match other {
@@ -157,10 +164,14 @@ impl Mover {
 fn delete_loose(shared: &Shared, now: Wall) -> io::Result<bool> {
     let cold = shared.cold();
     let absent = shared.index().absent.clone();
+    let encrypts = cold.encryption() == ColdEncryption::On;
     // After a restart, a new pack may have the number of a dead one.
     let mut gone = cold.loose.expired(now, |name| match shared.index().packs.get(name.id) {
         Some(Pack { home: PackHome::Cold(own), .. }) => *own != name,
-        Some(local) => local.sizes.len != name.len,
+        // A plain upload will never count, but may be the only whole copy of a short pack.
+        Some(Pack { sizes, .. }) => {
+            sizes.len != name.len || encrypts && !name.is_encrypted && sizes.missing == 0
+        }
         None => !absent.contains(&(name.id, name.len)),
     });
     gone.truncate(DELETES_MAX);

@@ -44,7 +44,7 @@ impl Prober {
             cold.answers();
             return None;
         };
-        let Err(BucketError::Lost(why)) = cold.get(name, 0..1) else { return None };
+        let Err(BucketError::Lost(why)) = cold.get_stored(name, 0..1) else { return None };
         cold.suspect(name.id);
         // It may have been deleted meanwhile.
         shared.index().packs.get(name.id).map(|_| {

@@ -194,13 +194,16 @@ struct Site<'a> {
 }
 
 /// Runs `test` when the replicas `ids` have moved the file `0` to the bucket, and have restarted.
+/// Those with even ids encrypt.
 fn with_cold_file(replicas: u32, ids: Range<u32>, test: impl FnOnce(&Site<'_>) -> Result<()>) {
     with_cluster(replicas, |lab| {
         let garage = Garage::start(&lab.cluster.beside("garage"))?;
-        let (proxy, settings) = (garage.proxy()?, lab.cluster.beside("cold.toml"));
-        fs::write(&settings, garage.settings(&proxy)? + "scrub_rate = 0")?;
-        let cold = format!("--cold={}", settings.display());
+        let proxy = garage.proxy()?;
         for id in ids.clone() {
+            let settings = lab.cluster.beside(&format!("cold-{id}.toml"));
+            let lines = format!("scrub_rate = 0\nencrypt = {}", id % 2 == 0);
+            fs::write(&settings, garage.settings(&proxy)? + &lines)?;
+            let cold = format!("--cold={}", settings.display());
             lab.cluster.set_options(id, &[&cold, "--cache=1", "--pack-size=1"])?;
             lab.cluster.restart(id)?;
         }

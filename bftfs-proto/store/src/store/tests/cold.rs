@@ -1,13 +1,28 @@
-//! The rules C1 to C8 of cold packs. The bucket is a folder whose changes are recorded with those
+//! The rules C1 to C9 of cold packs. The bucket is a folder whose changes are recorded with those
 //! of the store, so a power cut hits both.
+
+/// Runs these tests of the present module once more, on stores that encrypt.
+macro_rules! also_encrypted {
+    ($($test:ident,)*) => {
+        mod encrypted {
+            $(#[test]
+            fn $test() {
+                crate::store::tests::cold::ENCRYPTS.set(true);
+                super::$test();
+            })*
+        }
+    };
+}
 
 mod doubt;
 mod losses;
 mod patience;
 mod refusals;
+mod secrecy;
 mod tidiness;
 mod youth;
 
+use std::cell::Cell;
 use std::collections::HashSet;
 use std::fmt;
 use std::ops::Range;
@@ -29,6 +44,13 @@ use crate::tasks::prober::Prober;
 use crate::{Site, remember_settings};
 
 const SETTLE: Duration = Duration::from_mins(10);
+
+thread_local! {
+    /// Whether the data directories that this test opens have format 6.
+    static ENCRYPTS: Cell<bool> = const { Cell::new(false) };
+    /// Whether their settings have `encrypt = true`.
+    static HAS_LINE: Cell<bool> = const { Cell::new(false) };
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Mood {
@@ -110,6 +132,7 @@ impl Buckets for Arc<Folder> {
             settle: SETTLE,
             keep_dead: self.keep_dead,
             scrub_bytes_per_second: 0,
+            encrypt: HAS_LINE.get(),
         })
     }
 }
@@ -192,6 +215,7 @@ impl ColdRig {
 
     fn open_with(dir: &Path, name: &str, options: DataOptions, keep_dead: Duration) -> Self {
         let (path, seal) = (dir.join(name), Seal::new(&Digest::of(name.as_bytes()).0));
+        let seal = Seal { encrypts: ENCRYPTS.get(), ..seal };
         if !path.exists() {
             create(&site(&path).disk, &seal).unwrap();
         }
@@ -599,4 +623,17 @@ fn a_lost_object_is_checked_after_an_outage() {
     rig.bucket.set(Mood::Well);
     rig.work();
     assert_eq!(rig.store.contents().damaged, 3);
+}
+
+also_encrypted! {
+    old_packs_are_sorted_and_contents_leave_the_disk_and_then_the_bucket,
+    c2_two_directories_share_a_bucket_without_harm,
+    c3_a_pack_stays_local_until_its_object_reads_back,
+    c3_c4_a_power_cut_at_any_step_loses_no_block_and_leaks_no_object,
+    c4_pins_and_holds_keep_an_object,
+    c5_wrong_bytes_and_a_lost_object_are_damage_and_an_outage_is_not,
+    c6_a_replica_does_not_wait_for_a_cold_block,
+    a_damaged_list_is_made_again_from_its_object,
+    a_short_disk_costs_a_held_checkpoint_no_object,
+    a_read_for_another_replica_costs_its_block_and_the_window_that_it_begins,
 }

@@ -52,7 +52,7 @@ fn c5_a_scrub_passes_an_object_that_keeps_failing_and_it_is_replaced() {
     let (mut rig, world) = ColdRig::with_long_packs(dir.path());
     assert_eq!(rig.settle().packs, 2);
     let (shared, bad) = (rig.store.shared.clone(), rig.pack_of(0));
-    rig.bucket.set(Mood::Rotten(WINDOW + 5, bad));
+    rig.bucket.set(Mood::Rotten(WINDOW + WINDOW / 2, bad));
     let mut scrubber = Scrubber::resume(&shared, Tier::Cold, Now::default());
     rig.store.blocks().scrub();
     for _ in 0..20 {
@@ -155,8 +155,23 @@ fn a_single_replica_keeps_the_upload_of_a_pack_that_it_has_lost() {
     drop(rig);
     let path = dir.path().join("store").join(pack::name(id));
     fs::remove_file(&path).unwrap();
-    ColdRig::open(dir.path()).settle();
+    let mut rig = ColdRig::open(dir.path());
+    rig.settle();
     let upload = uploads.keys().find(|it| it.to_string_lossy().contains(&format!("_{id:010}-")));
-    fs::copy(upload.unwrap(), path).unwrap();
+    let object = upload.unwrap().file_name().unwrap().to_str().unwrap().replace('_', "/");
+    let (seal, mut file) = (rig.store.shared.seal, fs::File::create(path).unwrap());
+    assert_eq!(crate::copy_pack(&*rig.bucket, &object, &seal, &mut file).unwrap(), 0);
+    drop(rig);
     ColdRig::open(dir.path()).check(&world);
+}
+
+also_encrypted! {
+    c7_new_bytes_are_stored_although_a_cold_pack_seems_to_have_them,
+    c5_a_scrub_passes_an_object_that_keeps_failing_and_it_is_replaced,
+    c5_a_bucket_that_comes_and_goes_damages_nothing,
+    c5_a_single_replica_reports_an_object_that_keeps_failing_and_waits_for_it,
+    an_upload_that_cannot_be_read_back_is_repeated,
+    an_empty_bucket_is_reported_without_a_read_until_all_is_repaired,
+    c5_the_scrub_of_a_single_replica_passes_objects_for_which_reads_wait,
+    a_single_replica_keeps_the_upload_of_a_pack_that_it_has_lost,
 }

@@ -28,6 +28,10 @@ impl Runtime for Sleepless {
         self.1.fetch_add(nanos, Ordering::Relaxed);
     }
 
+    fn fill_random(&self, bytes: &mut [u8]) -> io::Result<()> {
+        self.0.fill_random(bytes)
+    }
+
     fn exit(&self, _: i32, why: &str) -> ! {
         panic!("{why}")
     }
@@ -89,4 +93,10 @@ fn a_backup_waits_for_a_bucket_until_the_store_is_closed() {
     assert_eq!(held.read_patiently(&block(0).digest).unwrap(), block(0).bytes);
     rig.store.shared.cold().close();
     assert!(is_unavailable(&held.read_patiently(&block(3).digest).unwrap_err()));
+}
+
+also_encrypted! {
+    a_tool_waits_for_a_bucket_but_not_for_ever_and_finds_a_bad_object,
+    a_replica_starts_although_its_index_a_list_and_that_object_are_damaged,
+    a_backup_waits_for_a_bucket_until_the_store_is_closed,
 }

@@ -267,3 +267,18 @@ fn verify_cannot_check_the_list_of_a_local_pack_that_it_cannot_open() {
     std::os::unix::fs::symlink(&list, &list).unwrap();
     assert!(check().unwrap_err().to_string().contains(".list"));
 }
+
+also_encrypted! {
+    c5_a_refused_object_is_no_damage_and_stays_until_its_blocks_have_other_copies,
+    c5_the_scrub_of_a_single_replica_tells_a_refusal_from_damage,
+    c5_a_few_broken_answers_among_refusals_are_no_damage,
+    c5_an_object_that_is_refused_a_second_time_is_noticed,
+    c5_repeated_500s_are_damage_also_after_a_refusal,
+    c5_one_round_of_500s_among_refusals_is_no_damage,
+    a_scrub_tells_for_how_long_the_bucket_has_failed_it,
+    a_tool_takes_a_refused_object_for_lost_only_on_request,
+    a_tool_does_not_insist_on_what_is_refused_for_good,
+    no_index_is_built_without_the_blocks_of_a_refused_object,
+    verify_cannot_check_a_superblock_or_a_list_that_it_cannot_open,
+    verify_cannot_check_the_list_of_a_local_pack_that_it_cannot_open,
+}

@@ -139,3 +139,11 @@ fn c4_the_last_dead_objects_go_although_no_more_packs_go_cold() {
     drop(rig);
     assert!(open(false).store.shared.cold.is_none());
 }
+
+also_encrypted! {
+    a_full_bucket_shrinks_although_more_than_half_of_it_is_live,
+    c4_dead_objects_are_kept_for_their_time_across_restarts,
+    c4_a_new_pack_may_have_the_number_or_even_the_name_of_a_kept_object,
+    c8_unknown_objects_are_counted_and_go_only_on_request_after_a_clean_scrub,
+    c4_the_last_dead_objects_go_although_no_more_packs_go_cold,
+}
