@@ -27,6 +27,7 @@ use tracing_subscriber::fmt::writer::BoxMakeWriter;
 use crate::tools::admin::commands::dispatch::{self, Admin};
 use crate::tools::admin::commands::refresh::{Refresh, refresh};
 use crate::tools::backup::{self, Backup, Restore};
+use crate::tools::copy_pack::{self, CopyPack};
 use crate::tools::salvage::{self, Wanted};
 use crate::tools::{evidence, export, format, inspect, scrub, status};
 
@@ -131,6 +132,9 @@ enum Command {
         #[arg(long, requires = "salvage")]
         json: bool,
     },
+    /// Copy a cold pack from its bucket to a file, and decrypt it. Exit code 3 if the file was
+    /// written but lacks blocks
+    CopyPack(CopyPack),
     /// Make a running replica read its whole store to find damage, and wait for the result. Exit
     /// code 0 if there is no damage, 1 if there was some, 2 if that cannot be told. Damage is
     /// repaired from other replicas
@@ -385,6 +389,7 @@ fn execute(command: Command) -> anyhow::Result<ExitCode> {
             let exported = export::export(&which.cluster, which.id()?, &which.data, &out)?;
             println!("{}", exported.describe(&out));
         }
+        Command::CopyPack(options) => return copy_pack::run(&options),
         Command::Recover(which) => {
             let (paths, id) = which.split()?;
             format::format(&paths, id, true)?;

@@ -4,6 +4,7 @@ pub(crate) mod admin;
 pub(crate) mod archive;
 pub(crate) mod backup;
 mod checked;
+pub(crate) mod copy_pack;
 pub(crate) mod evidence;
 pub mod export;
 pub mod format;

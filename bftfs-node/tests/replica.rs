@@ -24,6 +24,8 @@ mod aged;
 mod backups;
 #[path = "replica/commands.rs"]
 mod commands;
+#[path = "replica/encryption.rs"]
+mod encryption;
 #[path = "replica/extract.rs"]
 mod extract;
 #[path = "replica/holders.rs"]

@@ -20,8 +20,11 @@ fn block(number: usize, len: usize) -> Bytes {
 }
 
 /// A cluster whose stable checkpoint has a file of so many blocks, of `len` bytes each.
-fn filled(replicas: u32, blocks: usize, len: usize) -> Cluster {
-    let cluster = Cluster::start(replicas);
+pub(super) fn filled(replicas: u32, blocks: usize, len: usize) -> Cluster {
+    fill(Cluster::start(replicas), blocks, len)
+}
+
+pub(super) fn fill(cluster: Cluster, blocks: usize, len: usize) -> Cluster {
     let client = cluster.client("alice");
     write_file(&client, "f", b"x");
     for number in 0..blocks {
@@ -33,7 +36,7 @@ fn filled(replicas: u32, blocks: usize, len: usize) -> Cluster {
     cluster
 }
 
-fn check_block(client: &ClientHandle, number: usize, len: usize) {
+pub(super) fn check_block(client: &ClientHandle, number: usize, len: usize) {
     let (offset, length) = ((number * PIECE_BYTES) as u64, len.try_into().unwrap());
     match call(
         client,

@@ -14,7 +14,7 @@ mod patience;
 use std::cell::RefCell;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::stderr;
 use std::os::fd::AsFd as _;
 use std::path::{Path, PathBuf};
@@ -42,6 +42,7 @@ use super::replicas::{answers, submit, votes_within, write_members};
 use crate::tools::admin::connection::Session;
 use crate::tools::admin::connection::conditions::Said;
 use crate::tools::admin::connection::replicas::Agreed;
+use crate::tools::copy_pack::saved_seal;
 
 /// How long to wait for the replicas, and for each of their replies.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -80,8 +81,8 @@ pub(crate) struct Refresh {
     /// begins anew while the replica makes progress in fetching the state
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     patience: Option<Duration>,
-    /// Go on although this replica reports damage or a failing bucket, or does not tell. It may
-    /// be faulty, and lie
+    /// Go on although this replica reports damage or a failing bucket, or does not tell, or the
+    /// secret of its cold packs is not saved. It may be faulty, and lie
     #[arg(long, value_name = "ID")]
     ignore: Option<u32>,
     /// Days until the new certificates expire
@@ -244,8 +245,11 @@ impl<'a> Visit<'a> {
             }
             return Ok(json!(UNKNOWN));
         };
+        if let Some(ColdObjects { name, count: 1.., are_encrypted: true, .. }) = cold {
+            self.require_secret(replica, name)?;
+        }
         // Before the wipe: no later run could tell the name.
-        Ok(cold.map_or(Value::Null, |ColdObjects { name, count, bytes }| {
+        Ok(cold.map_or(Value::Null, |ColdObjects { name, count, bytes, .. }| {
             let name = format!("{:032x}", u128::from_be_bytes(name));
             let what = format!(
                 "leaves {count} objects with {} MiB below {name}/ in its bucket. Delete them when \
@@ -260,6 +264,27 @@ impl<'a> Visit<'a> {
             }
             abandoned
         }))
+    }
+
+    /// The wipe destroys the secret of objects that may be the last copies of something.
+    fn require_secret(&self, replica: ReplicaId, name: [u8; 16]) -> anyhow::Result<()> {
+        let dir = self.options.dir.join("identities");
+        let mut saved = fs::read_dir(&dir).into_iter().flatten().flatten().map(|it| it.path());
+        if let Some(file) = saved.find(|it| saved_seal(it).is_ok_and(|seal| seal.tag == name)) {
+            self.report(replica, &format!("has the secret of its objects in {}", file.display()));
+            return Ok(());
+        }
+        let what = format!(
+            "replica {replica} encrypts its cold packs, and {} has no copy of their secret",
+            dir.display()
+        );
+        ensure!(
+            self.options.ignore == Some(replica.0),
+            "{what}. Copy the file `identity` from its data directory there, under a new name, and \
+             run the round again. With `--ignore {replica}`, nobody can read its objects any more"
+        );
+        eprintln!("warning: {what}, which is ignored");
+        Ok(())
     }
 
     /// Whether an earlier round has destroyed the replica's copy. One that is silent may have it.

@@ -62,9 +62,12 @@ fn objects(lab: &Lab, id: u32) -> Result<PathBuf> {
 }
 
 /// Writes a file of which the replicas have a part only in their buckets. Returns its contents.
-fn write_cold_file(lab: &Lab) -> Result<Vec<u8>> {
+fn write_cold_file(lab: &Lab, encrypts: bool) -> Result<Vec<u8>> {
     for id in 0..4 {
-        let cold = format!("--cold={}", lab.directory(&format!("cold-{id}"))?.display());
+        let dir = lab.directory(&format!("cold-{id}"))?;
+        let settings = dir.with_extension("toml");
+        fs::write(&settings, format!("directory = '{}'\nencrypt = {encrypts}", dir.display()))?;
+        let cold = format!("--cold={}", settings.display());
         lab.cluster.set_options(id, &[&cold, "--pack-size=1"])?;
         lab.cluster.restart(id)?;
     }
@@ -92,9 +95,45 @@ mod long {
     use super::*;
 
     #[test]
+    fn a_round_wipes_no_secret_that_is_not_saved_and_the_saved_one_reads_the_objects() {
+        with_cluster(4, |lab| {
+            let (contents, first) = (write_cold_file(lab, true)?, keys(lab)?);
+            let (abandoned, dir) = (objects(lab, 0)?, lab.cluster.dir());
+            let said = stops(lab, "", &[])?;
+            ensure!(said.contains("has no copy of their secret"), "{said}");
+            let saved = dir.join("office/identities");
+            fs::create_dir(&saved)?;
+            fs::copy(dir.join("replica-2/data/identity"), saved.join("south"))?;
+            ensure!(stops(lab, "", &[])?.contains("has no copy") && keys(lab)? == first);
+
+            fs::copy(dir.join("replica-0/data/identity"), saved.join("east"))?;
+            let said = lab.cluster.refresh("", &["--most", "1"])?;
+            ensure!(said.contains("identities/east") && keys(lab)?[0] != first[0], "{said}");
+            let object = fs::read_dir(&abandoned)?.next().context("no object")??.path();
+            let (bucket, out) = (lab.cluster.beside("cold-0"), lab.cluster.beside("pack"));
+            let mut copy = command("bftfs-node", None)?;
+            copy.arg("copy-pack").arg(object.strip_prefix(&bucket)?).arg("--cold").arg(&bucket);
+            ensure!(
+                copy.arg("--identity")
+                    .arg(saved.join("east"))
+                    .arg("--out")
+                    .arg(&out)
+                    .status()?
+                    .success()
+            );
+            let pack = fs::read(out)?;
+            ensure!(contents.chunks(32 << 10).any(|block| pack[48..].starts_with(block)));
+
+            lab.cluster.refresh("", &["--most", "1", "--ignore", "1"])?;
+            ensure!(keys(lab)?[1] != first[1], "the operator may give a secret up");
+            Ok(())
+        });
+    }
+
+    #[test]
     fn a_round_wipes_no_host_while_another_replica_lacks_blocks() {
         with_cluster(4, |lab| {
-            let (contents, first) = (write_cold_file(lab)?, keys(lab)?);
+            let (contents, first) = (write_cold_file(lab, false)?, keys(lab)?);
             let buckets = (1..4).map(|id| objects(lab, id)).collect::<Result<Vec<_>>>()?;
 
             // The objects vanish after the check, so only the refreshed replica can tell.
@@ -133,7 +172,7 @@ mod long {
     #[test]
     fn a_failing_bucket_stops_a_round_unless_its_replica_is_ignored_or_next() {
         with_cluster(4, |lab| {
-            write_cold_file(lab)?;
+            write_cold_file(lab, false)?;
             let (first, abandoned) = (keys(lab)?, objects(lab, 0)?);
             let count = lab.cluster.counters(0)?.cold()?.packs;
             fail_bucket(lab, 1)?;
