@@ -116,8 +116,9 @@ impl fmt::Display for Readiness {
         let is_refusal = |why: &str| why.ends_with(STRANGER) || why.ends_with(REVOKED);
         if self.answered.is_empty() && !self.missing.iter().any(|(_, why)| is_refusal(why)) {
             f.write_str(
-                ". If the replicas have other addresses now, ask an administrator for a current \
-                 cluster file. If the cluster was restored, see docs/restore.md",
+                ". Firewalls must pass UDP, not TCP. If the replicas have other addresses now, ask \
+                 an administrator for a current cluster file. If the cluster was restored, see \
+                 docs/restore.md",
             )?;
         }
         Ok(())

@@ -217,7 +217,7 @@ impl StatusReport {
             _ if self.caught.contains_key(&name) => return Some(Trouble::Caught),
             _ if !self.connected.contains(&name) => {
                 let why = self.link_failures.get(&ReplicaId(id));
-                let why = why.filter(|why| !why.ends_with("no answer")).cloned();
+                let why = why.filter(|why| !why.contains("no answer")).cloned();
                 return Some(why.map_or(Trouble::Down, Trouble::Unlinked));
             }
             None => "it does not say how far it is",

@@ -115,7 +115,8 @@ impl Dialler {
         let endpoint = self.shared.endpoints.towards(address).map_err(|error| error.to_string())?;
         let connecting = endpoint.connect_with(self.config.clone(), address, &name);
         let connecting = connecting.map_err(|error| error.to_string())?;
-        let quic = timeout(patience, connecting).await.map_err(|_| "no answer".to_owned())?;
+        let quic =
+            timeout(patience, connecting).await.map_err(|_| "no answer over UDP".to_owned())?;
         let quic = quic.map_err(|error| explain(&error))?;
         let quic = self.shared.check_version(quic)?;
         Ok(Connection::new(&self.shared, quic, Principal::Replica(self.target)))
