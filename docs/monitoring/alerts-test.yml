@@ -244,3 +244,39 @@ tests:
           - exp_labels: {severity: warning, resource: inodes, job: bftfs-node}
             exp_annotations:
               summary: The file system has nearly used up its quota of inodes
+  # Replicas are connected, and still cannot be counted on.
+  - interval: 1m
+    input_series:
+      - series: bftfs_peer_unreached{instance="b", peer="replica 3"}
+        values: 0x4 1x10
+      - series: bftfs_peer_stalled{instance="b", peer="replica 2"}
+        values: 0x4 1x10
+      - series: bftfs_file_descriptors{instance="b", kind="used"}
+        values: 799x4 800x10
+      - series: bftfs_file_descriptors{instance="b", kind="limit"}
+        values: 1000x15
+    alert_rule_test:
+      - eval_time: 4m
+        alertname: BftfsPeerUnreached
+      - eval_time: 11m
+        alertname: BftfsPeerUnreached
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: b, peer: replica 3}
+            exp_annotations:
+              summary: As b sees it, most clients do not reach replica 3
+      - eval_time: 4m
+        alertname: BftfsPeerStalled
+      - eval_time: 11m
+        alertname: BftfsPeerStalled
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: b, peer: replica 2}
+            exp_annotations:
+              summary: As b sees it, replica 2 executes nothing
+      - eval_time: 4m
+        alertname: BftfsOpenFilesNearLimit
+      - eval_time: 11m
+        alertname: BftfsOpenFilesNearLimit
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: b}
+            exp_annotations:
+              summary: The replica at b will stop at its limit of open files

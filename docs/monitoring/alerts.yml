@@ -36,6 +36,25 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The replica at {{ $labels.instance }} has no link to {{ $labels.peer }}
+      - alert: BftfsPeerUnreached
+        expr: bftfs_peer_unreached == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: As {{ $labels.instance }} sees it, most clients do not reach {{ $labels.peer }}
+      - alert: BftfsPeerStalled
+        expr: bftfs_peer_stalled == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: As {{ $labels.instance }} sees it, {{ $labels.peer }} executes nothing
+      - alert: BftfsOpenFilesNearLimit
+        expr: >-
+          bftfs_file_descriptors{kind="used"}
+          / ignoring (kind) bftfs_file_descriptors{kind="limit"} >= 0.8
+        labels: {severity: warning}
+        annotations:
+          summary: The replica at {{ $labels.instance }} will stop at its limit of open files
       - alert: BftfsBackupOld
         expr: time() - bftfs_backup_timestamp_seconds > 2 * 86400
         labels: {severity: warning}

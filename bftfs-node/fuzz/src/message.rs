@@ -143,6 +143,7 @@ fn use_message(from: Principal, message: &Message, bytes: usize) {
         | Message::Offers(_)
         | Message::AskCondition
         | Message::Condition(_)
+        | Message::Vitals { .. }
         | Message::Lacks(..)
         | Message::Want(_)
         | Message::Renew(..)

@@ -20,6 +20,7 @@ use bftfs_proto::types::{Mono, Now, Principal, ReplicaId, Seq, View};
 use bftfs_store::data::note_promises_ended;
 use bftfs_store::writer::{StoreWriter, WriterError};
 use bftfs_store::{Owner, StoreBlocks, system};
+use rustix::process::{Resource, getrlimit};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
@@ -34,6 +35,7 @@ use crate::level::levels;
 use crate::members::MemberWatch;
 use crate::ops::organisations::Organisations;
 use crate::ops::stall::Stall;
+use crate::ops::watch::Watch;
 use crate::ops::{Agreed, Order, Reception, StatusReport, Verdict, caught, cpu_us};
 use crate::site::site;
 use crate::startup::Node;
@@ -45,6 +47,8 @@ const INPUTS_MAX: usize = 128;
 const INPUTS_TIME: Duration = Duration::from_millis(2);
 /// Other replicas are compared with this one as it was so many ticks ago.
 const REMEMBERED_TICKS: usize = 15;
+/// Sockets, journal and index.
+const FILES_BESIDE_PACKS: u64 = 40;
 
 /// Runs a replica until SIGTERM or SIGINT. SIGUSR2 makes it request a view change. Must be called
 /// on a current-thread runtime.
@@ -144,6 +148,7 @@ struct Driver {
     members: MemberWatch,
     witness: Witness,
     inquiries: Inquiries,
+    watch: Watch,
     /// The level of this program.
     level: u32,
 }
@@ -188,6 +193,7 @@ impl Driver {
             members: MemberWatch::new(node.me, &node.file, &node.data),
             witness: Witness::open(&node.data, node.file.id),
             inquiries: Inquiries::default(),
+            watch: Watch::default(),
             level: levels().0,
         };
         driver.replica.policy = Some(policy);
@@ -284,6 +290,11 @@ impl Driver {
         match event {
             Event::Message(from, message) if matches!(*message, Message::AskCondition) => {
                 self.inquiries.ask(from, self.replica.tree());
+            }
+            Event::Message(Principal::Replica(id), message)
+                if matches!(*message, Message::Vitals { .. }) =>
+            {
+                self.watch.hear(self.clock.now().mono, id.0, &message);
             }
             Event::Message(from, message) => self.step(Input::Message(from, message)),
             Event::BadFrame(from) => self.step(Input::BadFrame(from)),
@@ -403,8 +414,23 @@ impl Driver {
         self.members.expect_moves(&self.replica, &self.links);
         self.step(Input::RoundTrips(self.links.round_trips()));
         self.consult(ReplicaHost::tick);
+        let now = self.clock.now().mono;
+        // What it knows of others is out of date while it does not listen to them.
+        if self.watch.is_due(now) && self.replica.takes_messages() && !self.diverged {
+            let (at, connected) = (self.replica.status(), self.links.connected());
+            let own = Watch::vitals(&connected, self.open_files());
+            self.links.send(To::Replicas, &own);
+            self.watch.hear(now, at.id, &own);
+            self.watch.review(now, self.links.replicas(), at.last_executed, &at.peers, &connected);
+        }
         self.witness
             .note(|| caught(&self.replica.status().rejects_by, &self.links.counters().rejects));
+    }
+
+    /// About how many files are open, and their limit. Counting them would take too long.
+    fn open_files(&self) -> [u64; 2] {
+        let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+        [self.blocks.local_packs() + FILES_BESIDE_PACKS, limit]
     }
 
     /// Calls a method of the host, and carries out what it wants.
@@ -492,6 +518,8 @@ impl Driver {
             other_origins: self.replica.origins.others(&self.replica),
             link_failures: self.links.failures(),
             verdict: Verdict::default(),
+            findings: self.watch.findings.clone(),
+            file_descriptors: self.open_files(),
             agreed: Agreed::of(
                 self.replica.tree(),
                 &self.links,
@@ -538,11 +566,11 @@ impl Driver {
 const OUTDATED: &str = "the other replicas have a later version of this program, and the cluster \
                         uses what only that can do: install it on this machine, too";
 const JOURNAL_FAILED: &str = "the journal cannot be written, so the replica stops: it must not \
-                              send votes that it could forget. Make room on the disk or repair it, \
-                              then start the replica again";
+                              send votes that it could forget. Make room on the disk, repair it or \
+                              raise the limit of open files, then start the replica again";
 const STORE_FAILED: &str = "a checkpoint cannot be written, so the replica stops: its journal \
-                            would grow without bound. Make room on the disk or repair it, then \
-                            start the replica again";
+                            would grow without bound. Make room on the disk, repair it or raise \
+                            the limit of open files, then start the replica again";
 const FORMAT_FAILED: &str = "the data directory cannot get the format of the cluster's level, so \
                              the replica stops. Make room on the disk or repair it, then start the \
                              replica again";

@@ -7,6 +7,7 @@ mod report;
 pub(crate) mod stall;
 mod verdict;
 mod views;
+pub(crate) mod watch;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -100,6 +100,25 @@ fn a_check_has_the_exit_status_of_a_plugin_and_names_the_organisation() {
 }
 
 #[test]
+fn all_replicas_name_one_that_is_near_its_limit_of_open_files() {
+    use rustix::process::{Resource, Rlimit, prlimit};
+    let cluster = Cluster::start(4);
+    let used = |status: &Value| status["file_descriptors"][0].as_u64().unwrap();
+    let is_healthy = |status: &Value| status["verdict"]["health"] == "good";
+    let used = used(&cluster.wait_until(3, is_healthy));
+    let pid = Some(Pid::from_child(cluster.replicas[3].as_ref().unwrap()));
+    let open = fs::read_dir(format!("/proc/{}/fd", cluster.replicas[3].as_ref().unwrap().id()));
+    let open = open.unwrap().count() as u64;
+    assert!(open <= used, "{open} files are open, and it counts {used}");
+    let ample = rustix::process::getrlimit(Resource::Nofile);
+    prlimit(pid, Resource::Nofile, Rlimit { current: Some(used + 8), ..ample }).unwrap();
+    let advice = "replica 3 stops at its limit of open files";
+    cluster.wait_until(0, |status| status["verdict"]["advice"].to_string().contains(advice));
+    prlimit(pid, Resource::Nofile, ample).unwrap();
+    cluster.wait_until(0, is_healthy);
+}
+
+#[test]
 fn a_log_filter_for_0_4_0_selects_the_server() {
     let mut cluster = Cluster::format(1, None, LEVEL);
     let mut run = cluster.command(0);

@@ -87,6 +87,7 @@ impl Environment {
             | Message::AskMembers(_)
             | Message::AskCondition
             | Message::Condition(_)
+            | Message::Vitals { .. }
             | Message::Lacks(..)
             | Message::Want(_) => {}
         }

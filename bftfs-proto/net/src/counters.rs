@@ -144,5 +144,6 @@ pub(crate) fn kind(message: &Message) -> &'static str {
         Message::Lacks(..) => "lacks",
         Message::AskCondition => "ask-condition",
         Message::Condition(_) => "condition",
+        Message::Vitals { .. } => "vitals",
     }
 }

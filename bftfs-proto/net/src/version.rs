@@ -78,7 +78,8 @@ fn chosen_name(quic: &quinn::Connection) -> Vec<u8> {
 
 /// Whether the wire version of a connection has this kind of message.
 pub(crate) fn carries(quic: &quinn::Connection, message: &Message) -> bool {
-    if matches!(message, Message::Offers(_) | Message::AskCondition | Message::Condition(_)) {
+    use Message::{AskCondition, Condition, Offers, Vitals};
+    if matches!(message, Offers(_) | AskCondition | Condition(_) | Vitals { .. }) {
         return has_offers(quic);
     }
     !matches!(message, Message::Complaint(_) | Message::Lacks(..) | Message::Data(Data::Lost(_)))

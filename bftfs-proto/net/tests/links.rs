@@ -536,7 +536,7 @@ async fn a_client_tells_the_first_release_from_another_cluster() {
 
 #[tokio::test]
 async fn a_replica_gets_only_the_messages_of_its_wire_version() {
-    let all = &["ask", "ask-condition", "complaint", "offers"][..];
+    let all = &["ask", "ask-condition", "complaint", "offers", "vitals"][..];
     for (version, kinds) in [(5, &all[..1]), (6, &["ask", "complaint"]), (7, all)] {
         let dir = Dir::new(1);
         let _zero = support::accept_only(&dir, &format!("bftfs/{version} {}", dir.file().id));
@@ -546,6 +546,7 @@ async fn a_replica_gets_only_the_messages_of_its_wire_version() {
         alice.links.send(To::One(R0), &Message::Complaint(complaint));
         alice.links.send(To::One(R0), &Message::Offers(Vec::new()));
         alice.links.send(To::One(R0), &Message::AskCondition);
+        alice.links.send(To::One(R0), &Message::Vitals { clients: Vec::new(), lacks_files: false });
         assert_eq!(alice.links.has_offers(ReplicaId(0)), version == 7);
         alice.links.send(To::One(R0), &Message::Ask(Tag::Open(5)));
         assert_eq!(alice.links.counters().sent.into_keys().collect::<Vec<_>>(), kinds);

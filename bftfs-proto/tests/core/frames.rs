@@ -84,6 +84,7 @@ fn of_replicas() -> Vec<Message> {
         Message::ViewChange(change.clone()),
         Message::NewView(new_view(1, vec![change], vec![Digest::ZERO])),
         status(1),
+        Message::Vitals { clients: vec![ClientId(1)], lacks_files: true },
         decided(1),
         Message::Fetch(vec![Fetch::Stable(Seq(1))]),
         Message::Data(Data::Request(request)),

@@ -80,6 +80,14 @@ pub(super) fn process(report: &StatusReport, metrics: &mut Metrics) {
     metrics.gauge("cold_unknown_objects", help, &[], number(cold.unknown.objects));
     let fails = number(u64::from(cold.problem.is_some()));
     metrics.gauge("cold_problem", "1 if the bucket fails or is slow", &[], fails);
+    for (kind, count) in ["used", "limit"].into_iter().zip(report.file_descriptors) {
+        metrics.gauge(
+            "file_descriptors",
+            "Open files, estimated",
+            &[("kind", kind)],
+            number(count),
+        );
+    }
     metrics.certificate(report.certificate_days);
     metrics.dropped_lines(report.log_lines_dropped);
     let (sent, received) = (&report.counters.sent, &report.counters.received);
@@ -98,6 +106,13 @@ pub(super) fn peers(report: &StatusReport, metrics: &mut Metrics) {
     for peer in others.map(|id| format!("replica {id}")) {
         let connected = report.connected.contains(&peer);
         metrics.flag("peer_connected", "Whether it is connected", &[("peer", &peer)], connected);
+    }
+    for id in (0_u32..).take(report.replicas) {
+        let (found, labels) = (&report.findings, [("peer", &*format!("replica {id}"))]);
+        let help = "Whether most clients do not reach it";
+        metrics.flag("peer_unreached", help, &labels, found.unreached.contains_key(&id));
+        let help = "Whether it is behind and executes nothing";
+        metrics.flag("peer_stalled", help, &labels, found.stalled.contains(&id));
     }
     let clients = report.connected.iter().filter(|who| who.starts_with("client")).count();
     metrics.gauge("clients_connected", "Connected clients", &[], number(clients as u64));

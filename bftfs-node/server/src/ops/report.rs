@@ -21,6 +21,7 @@ use super::organisations::Organisations;
 use super::stall::Stall;
 use super::verdict::{Facts, Seat, Trouble, Verdict};
 use super::views::why_not_begun;
+use super::watch::Findings;
 use crate::certified::Certified;
 use crate::history::HistoryReport;
 use crate::reservations::ReservationReport;
@@ -61,6 +62,10 @@ pub(crate) struct StatusReport {
     pub(crate) link_failures: BTreeMap<ReplicaId, String>,
     /// How many more faults the cluster can take, and what is to be done.
     pub(crate) verdict: Verdict,
+    #[serde(flatten)]
+    pub(crate) findings: Findings,
+    /// About how many files it has open, and its limit.
+    pub(crate) file_descriptors: [u64; 2],
     #[serde(flatten)]
     pub(crate) agreed: Agreed,
     /// The members that are connected, such as "replica 2" and "client 1".
@@ -170,7 +175,8 @@ impl StatusReport {
         let delaying = self.replica.delaying_clients.iter();
         let seat = |(id, disk): (u32, &DiskSpace)| {
             let disk = if id == self.replica.id { self.disk.space } else { *disk };
-            Seat { trouble: self.trouble_of(id), disk }
+            let unreached = || self.findings.unreached.get(&id).cloned().map(Trouble::Unreached);
+            Seat { trouble: self.trouble_of(id).or_else(unreached), disk }
         };
         let is_faulty = |who: &&String| self.caught.contains_key(*who) || self.is_proven(who);
         let faulty =
@@ -181,6 +187,7 @@ impl StatusReport {
             seats: (0..).zip(&self.agreed.disks).map(seat).collect(),
             organisations: self.agreed.organisations.clone(),
             heard: self.heard(),
+            short_of_files: self.findings.short_of_files.clone(),
             faulty_clients: faulty.cloned().collect(),
             slow_primaries: self.replica.slow_primaries.clone(),
             delaying_clients: delaying.map(|it| (it.id, name_of(it.id).cloned())).collect(),
@@ -229,6 +236,9 @@ impl StatusReport {
             }
             Some(peer) if peer.last_executed < self.executed_earlier.saturating_sub(LAG_MAX) => {
                 "it is far behind"
+            }
+            Some(_) if self.findings.stalled.contains(&id) => {
+                "it is stalled: check its disk and log"
             }
             Some(_) => return None,
         };

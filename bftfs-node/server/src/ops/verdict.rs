@@ -49,6 +49,8 @@ pub(crate) enum Trouble {
     Waiting(String),
     /// It runs, and does not take part yet, for this reason.
     Unready(String),
+    /// Most clients do not reach it: those with these ids.
+    Unreached(Vec<u32>),
 }
 
 /// What is known of one replica.
@@ -66,6 +68,7 @@ pub(crate) struct Facts {
     pub(crate) organisations: Vec<Option<String>>,
     /// The replicas that this one hears, including itself.
     pub(crate) heard: usize,
+    pub(crate) short_of_files: Vec<u32>,
     pub(crate) faulty_clients: Vec<String>,
     pub(crate) slow_primaries: Vec<SlowPrimary>,
     /// The ids of the clients that make others wait here, with their names.
@@ -214,7 +217,13 @@ impl Facts {
                 name.unwrap_or_default()
             )
         });
-        let warnings = delaying.chain(disks).chain(late).chain(low);
+        let files = self.short_of_files.iter().map(|id| {
+            format!(
+                "{} stops at its limit of open files, which is near: raise it",
+                self.replica(*id)
+            )
+        });
+        let warnings = delaying.chain(files).chain(disks).chain(late).chain(low);
         let warnings = warnings.chain(others.into_iter().flatten());
         troubles.chain(clients).chain(warnings.map(|text| (Health::Warning, text))).collect()
     }
@@ -232,10 +241,16 @@ impl Trouble {
                 Health::Bad,
                 "sent what no correct one sends: ask what the others have seen, and replace it",
             ),
-            Self::Down => (Health::Warning, "is not connected: start it, or check the network"),
+            Self::Down => {
+                (Health::Warning, "is not connected: start it, or check the network (UDP)")
+            }
             Self::Unlinked(why) => {
                 return (Health::Warning, format!("{replica} is not connected: {why}"));
             }
+            Self::Unreached(ids) => (
+                Health::Warning,
+                &*format!("is out of reach of the clients {ids:?}: open its UDP port for them"),
+            ),
             Self::Waiting(why) => return (Health::Warning, why.clone()),
             Self::Unready(why) => {
                 return (Health::Warning, format!("{replica} does not take part: {why}"));

@@ -55,6 +55,7 @@ impl Topic {
             | Message::Decided(_)
             | Message::Fetch(_)
             | Message::Data(_)
+            | Message::Vitals { .. }
             // A replica sends no client these.
             | Message::Offers(_)
             // These concern every mount of a client.

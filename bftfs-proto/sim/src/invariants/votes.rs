@@ -275,6 +275,7 @@ fn votes_in(cluster: &Digest, message: &Message) -> Vec<DurableVote> {
         | Message::Members(_)
         | Message::AskCondition
         | Message::Condition(_)
+        | Message::Vitals { .. }
         | Message::Lacks(..)
         | Message::Want(_) => Vec::new(),
     }

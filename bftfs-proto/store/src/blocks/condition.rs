@@ -11,6 +11,12 @@ use crate::index::packs::Tier;
 const READS: [BucketCall; 3] = [BucketCall::Get, BucketCall::Reread, BucketCall::Probe];
 
 impl StoreBlocks {
+    /// The number of packs on its own disk. Each is an open file.
+    #[must_use]
+    pub fn local_packs(&self) -> u64 {
+        self.0.index().packs.of(Tier::Local).len() as u64
+    }
+
     /// What the replica tells of this store. Only the replica knows whether it `has_state`.
     #[must_use]
     pub fn condition(&self, has_state: bool) -> Condition {
