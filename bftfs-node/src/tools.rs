@@ -17,6 +17,7 @@ mod scratch;
 pub(crate) mod scrub;
 pub(crate) mod status;
 mod succession;
-mod text;
 mod unwind;
 mod used_ids;
+
+use bftfs_net::text;

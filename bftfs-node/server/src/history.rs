@@ -5,6 +5,7 @@ use std::fmt;
 use std::os::unix::ffi::OsStrExt as _;
 
 use bftfs_fs::history::{FOR_EVER, History, RetainedDirectory, Schedule};
+use bftfs_net::text::shown;
 use bftfs_proto::types::Wall;
 use serde::{Deserialize, Serialize};
 
@@ -48,7 +49,7 @@ pub struct ScheduleReport {
 /// A retained directory.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct RetainedReport {
-    /// With U+FFFD for what is not UTF-8.
+    /// With the escapes of [`shown`].
     name: String,
     period: String,
     /// `None` if it never ends.
@@ -68,7 +69,7 @@ impl HistoryReport {
             late: schedule.is_late(now),
         };
         let retained = |directory: &RetainedDirectory| RetainedReport {
-            name: String::from_utf8_lossy(&directory.name).into_owned(),
+            name: shown(&directory.name),
             period: HistoryPeriod(directory.period_secs).to_string(),
             period_secs: Some(directory.period_secs).filter(|&secs| secs != FOR_EVER),
         };
@@ -94,7 +95,9 @@ impl fmt::Display for ScheduleReport {
 impl fmt::Display for RetainedReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let period = HistoryPeriod(self.period_secs.unwrap_or(FOR_EVER));
-        write!(f, "{} {}", quoted_path(self.name.as_bytes()), period.how_long())
+        // The backslashes in the name begin escapes already.
+        let path = quoted_path(self.name.as_bytes()).replace(r"\\", r"\");
+        write!(f, "{path} {}", period.how_long())
     }
 }
 

@@ -24,6 +24,8 @@ pub mod nofollow;
 mod presented;
 mod reread;
 mod roots;
+#[doc(hidden)]
+pub mod text;
 pub mod tls;
 mod version;
 

@@ -66,10 +66,10 @@ impl<B: Backend> Shared<B> {
                 // The rescue that follows says more.
                 FileOutput::Lost { name, .. } if name.is_empty() => {}
                 FileOutput::Lost { name, changes } => error!(
-                    "lost {changes} changes in the directory {:?}: the replicas did not confirm \
-                     them in time, refused them, or gave the directory to others. Programs get \
-                     EIO only if they have its files open, or sync them",
-                    String::from_utf8_lossy(&name)
+                    "lost {changes} changes in the directory \"{}\": the replicas did not \
+                     confirm them in time, refused them, or gave the directory to others. Programs \
+                     get EIO only if they have its files open, or sync them",
+                    bftfs_net::text::shown(&name)
                 ),
             }
         }

@@ -1,7 +1,6 @@
 //! Invariants of names, inodes, contents and extended attributes.
 
 use alloc::format;
-use alloc::string::String;
 
 use bftfs_state::TreeEntry;
 
@@ -66,8 +65,7 @@ impl Tables {
             if kind == Some(FileType::Directory) {
                 view.note(Note::Parent, dentry.ino.0, directory.0);
             }
-            let name = String::from_utf8_lossy(&name);
-            let at = || format!("name {name:?} in directory {directory}");
+            let at = || format!("name \"{}\" in directory {directory}", name.escape_ascii());
             self.require(matches, || format!("{} has no matching slot", at()));
             self.require(cookies.contains(&dentry.cookie), || {
                 format!("{} has an invalid cookie", at())

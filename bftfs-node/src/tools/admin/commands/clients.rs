@@ -21,6 +21,7 @@ use crate::tools::admin::connection::clients::{KnownClient, Paths, is_admin};
 use crate::tools::admin::connection::{Session, Unconfirmed};
 use crate::tools::admin::wording::review::shown;
 use crate::tools::admin::wording::slips::Slip;
+use crate::tools::text;
 
 const GIVE_RULE: &str = "give a complete rule with --read-only or --read-write, --subtree, --uids, \
                          --gids and --squash. A rule without restrictions is `--read-write \
@@ -86,7 +87,7 @@ fn to_json(session: &Session, known: &KnownClient, paths: &Paths) -> Value {
         "key": key,
         "revoked": client.rule.is_none(),
         "rule": client.rule,
-        "subtree_path": path.map(|path| format!("/{}", String::from_utf8_lossy(path))),
+        "subtree_path": path.map(|path| format!("/{}", text::shown(path))),
         "only_in_cluster_file": listed_only,
     })
 }
@@ -96,7 +97,7 @@ pub(super) fn add(session: &Session, add: &Add) -> anyhow::Result<()> {
     let out = out.as_deref();
     ensure!(
         is_client_name(name),
-        "the name \"{name}\" must be lower-case letters, digits and hyphens, at most 50"
+        "the name {name:?} must be lower-case letters, digits and hyphens, at most 50"
     );
     ensure!(name.parse::<u32>().is_err(), "the name \"{name}\" would be taken for an id");
     let key = client_key(session, certificate)?;

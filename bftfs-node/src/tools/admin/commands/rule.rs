@@ -10,6 +10,7 @@ use clap::Args;
 
 use super::change::request_patiently;
 use crate::tools::admin::connection::Session;
+use crate::tools::text::shown;
 
 /// An access rule. A new client may do everything except administer, unless restricted here.
 #[derive(Args)]
@@ -122,7 +123,7 @@ fn directory(session: &Session, path: &Path) -> anyhow::Result<Ino> {
         match request_patiently(session, Operation::Lookup { parent: at, name }, waiting)? {
             Ok(Response::Attributes(found)) => at = found.ino,
             Err(errno) => {
-                let (part, path) = (part.display(), path.display());
+                let (part, path) = (shown(part.as_bytes()), shown(path.as_os_str().as_bytes()));
                 bail!("cannot find the subtree {path}: {part}: {errno}");
             }
             Ok(_) => bail!("the replicas sent an unexpected reply"),

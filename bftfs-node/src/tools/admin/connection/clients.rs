@@ -104,7 +104,7 @@ fn find(mut clients: Vec<KnownClient>, which: &str) -> anyhow::Result<KnownClien
     );
     clients
         .pop()
-        .ok_or_else(|| anyhow!("there is no client \"{which}\": see `bftfs-node admin list`"))
+        .ok_or_else(|| anyhow!("there is no client {which:?}: see `bftfs-node admin list`"))
 }
 
 /// The name of a client, or else its id.

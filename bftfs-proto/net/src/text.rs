@@ -2,7 +2,8 @@
 
 /// A name as text. Backslashes and all bytes that are no printable UTF-8 become `\xNN`, which
 /// `$'...'` in bash(1) turns back.
-pub(super) fn shown(name: &[u8]) -> String {
+#[must_use]
+pub fn shown(name: &[u8]) -> String {
     let escaped = |byte: &u8| format!("\\x{byte:02x}");
     let is_printable = |letter: char| match letter {
         ' '..='~' => letter != '\\',
