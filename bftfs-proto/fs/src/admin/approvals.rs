@@ -20,7 +20,7 @@ use crate::operation::{AdminRequest, Operation, Outcome, Response};
 use crate::state::{Reader, Writer};
 
 pub use crate::admin::level_approvals::{approved_level, level_approval};
-pub use crate::admin::requests::{ASKERS_MAX, WAITING_BYTES_MAX, WAITING_MAX};
+pub use crate::admin::requests::{ASKERS_MAX, WAITING_BYTES_MAX, WAITING_MAX, is_rival_among};
 pub use crate::operation::{EndedRequest, Ending};
 
 /// How long a request counts, in agreed time: a day.

@@ -230,12 +230,22 @@ fn only_share_id(tree: &Tree, one: &Operation, other: &Operation) -> bool {
 
 /// Whether a change that waits is about the same thing as a new one.
 fn is_rival(tree: &Tree, waiting: &Operation, new: &Operation) -> bool {
+    is_rival_among(|client| tree.contains(&layout::client_key(client)), waiting, new)
+}
+
+/// The same for a program that tells which clients have a record.
+#[doc(hidden)]
+pub fn is_rival_among(
+    has_record: impl Fn(ClientId) -> bool,
+    waiting: &Operation,
+    new: &Operation,
+) -> bool {
     use Operation::{ChangeHistory, SetCapacity, SetClient, SetReplica};
     let both = (waiting, new);
     if let (SetClient { client, record: a }, SetClient { client: other, record: b }) = both {
         let is_alike = a.key.is_some() && a.key == b.key || !a.name.is_empty() && a.name == b.name;
         // Only for an admission, or a namesake would end the revocation of an administrator.
-        client == other || is_alike && !tree.contains(&layout::client_key(*client))
+        client == other || is_alike && !has_record(*client)
     } else if let (SetReplica { replica: a, .. }, SetReplica { replica: b, .. }) = both {
         a == b
     } else if let SetCapacity { bytes, inodes, memory_bytes } = *waiting

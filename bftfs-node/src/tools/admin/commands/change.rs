@@ -5,9 +5,11 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::Duration;
 
-use anyhow::{Context as _, bail};
-use bftfs_fs::approvals::{ASKERS_MAX, WAITING_BYTES_MAX, WAITING_MAX};
-use bftfs_fs::{AdminRequest, Call, Credentials, Errno, Operation, Outcome, Response, Time};
+use anyhow::{Context as _, bail, ensure};
+use bftfs_fs::approvals::{ASKERS_MAX, WAITING_BYTES_MAX, WAITING_MAX, is_rival_among};
+use bftfs_fs::{
+    AdminRequest, Call, Credentials, Errno, Operation, Outcome, RegisteredClient, Response, Time,
+};
 use bftfs_proto::Digest;
 use serde_json::json;
 
@@ -82,6 +84,10 @@ fn change(session: &Session, change: &Operation) -> anyhow::Result<Outcome> {
     if matches!(change, ChangeHistory(_) | SetApprovals { .. } | SetCapacity { .. }) {
         slips = Slip::of_change(&review(session, [change])?, change, &before);
     }
+    let sent =
+        AdminRequest { administrator: session.id, change: change.clone(), until: Time::default() };
+    let others: Vec<_> = before.waiting.iter().filter(|it| !is_same(it, &sent)).collect();
+    let corrected: Vec<_> = others.iter().copied().filter(|it| corrects(&sent, it)).collect();
     let response = match session.send(change.clone())? {
         Err(Errno::E2BIG) => bail!(
             "your request was not recorded: an administrator can have {WAITING_MAX} waiting, \
@@ -89,12 +95,18 @@ fn change(session: &Session, change: &Operation) -> anyhow::Result<Outcome> {
              approved, or withdraw some; see {SEE}",
             WAITING_BYTES_MAX >> 10
         ),
+        // What is to be undone may only have been asked for.
+        Err(errno @ (Errno::ENOENT | Errno::ENODATA)) => {
+            for number in corrected.into_iter().map(AdminRequest::digest) {
+                eprintln!(
+                    "warning: your request still waits: `bftfs-node admin withdraw {number}`"
+                );
+            }
+            return Ok(Err(errno));
+        }
         Err(errno) => return Ok(Err(errno)),
         Ok(response) => response,
     };
-    let sent =
-        AdminRequest { administrator: session.id, change: change.clone(), until: Time::default() };
-    let others: Vec<_> = before.waiting.iter().filter(|it| !is_same(it, &sent)).collect();
     let waits = matches!(response, Response::Requested { .. });
     let unknown = |error: &anyhow::Error| {
         eprintln!("warning: cannot tell whether this has ended other requests: {error:#}");
@@ -105,6 +117,10 @@ fn change(session: &Session, change: &Operation) -> anyhow::Result<Outcome> {
         anyhow::Ok(after)
     };
     let Response::Requested { asked, needed } = response else {
+        if !corrected.is_empty() {
+            withdraw_corrected(session, &corrected)
+                .with_context(|| format!("your earlier request may undo this: see {SEE}"))?;
+        }
         if !others.is_empty() {
             // The change is made, even if this fails.
             drop(look());
@@ -126,6 +142,33 @@ fn is_same(recorded: &AdminRequest, sent: &AdminRequest) -> bool {
     };
     matches!(&recorded.change, Operation::SetClient { client, record }
         if *client == id && record.rule.is_none())
+}
+
+/// Whether an administrator now asks for another change of the same thing.
+fn corrects(sent: &AdminRequest, earlier: &AdminRequest) -> bool {
+    let change = if let Operation::RevokeClient { client } = sent.change {
+        &Operation::SetClient { client, record: RegisteredClient::default() }
+    } else {
+        &sent.change
+    };
+    earlier.administrator == sent.administrator && is_rival_among(|_| true, &earlier.change, change)
+}
+
+/// The replicas end no request for one that asks for the present state.
+fn withdraw_corrected(session: &Session, corrected: &[&AdminRequest]) -> anyhow::Result<()> {
+    let now = session.requests()?;
+    for &request in corrected {
+        let withdrawal = match now.allows_several {
+            true if now.ended.iter().any(|it| it.request == *request) => continue,
+            true => Operation::WithdrawRequest { change: request.digest() },
+            false if now.waiting.contains(request) => Operation::Withdraw,
+            false => continue,
+        };
+        let what = review(session, [&request.change])?.summary(&request.change);
+        ensure!(session.send(withdrawal)?.is_ok(), "made or withdrawn meanwhile: {what}");
+        eprintln!("warning: this replaces your earlier request, which is withdrawn:\n    {what}");
+    }
+    Ok(())
 }
 
 /// Names those of some requests that have just ended, beside a change that `waits` or is made.
