@@ -41,7 +41,7 @@ use crate::state::{Reader, Writer};
 
 pub use self::age::{FOR_EVER, MARGIN_SECS};
 pub use self::authors::AUTHOR_RUNS_PAGE;
-pub use self::holds::HOLDS_MAX;
+pub use self::holds::{HOLDS_MAX, PATH_BYTES_MAX, PATH_NAMES_MAX};
 pub use self::reservations::{BALANCE_MAX, RESERVATIONS_MAX, reservations};
 pub use self::retention::RETAINED_MAX;
 pub use self::schedules::{

@@ -167,7 +167,7 @@ pub(super) fn holds(s: &mut Script) {
     s.refuse(maker, EPERM, [hold("cases")]);
     s.refuse(admin, EINVAL, [hold(""), hold("none")]);
     s.refuse(admin, ENOENT, [hold("cases/18")]);
-    s.refuse(admin, ENAMETOOLONG, [hold(&"n".repeat(5000))]);
+    s.refuse(admin, ENAMETOOLONG, [hold(&"n/".repeat(2500))]);
     s.refuse(admin, ENODATA, [release("cases/17"), attribute(ROOT)]);
     s.refuse(admin, ENODATA, at(number, [attribute(ino)]));
     s.refuse(admin, ESTALE, [erase("cases/f", ino)]);

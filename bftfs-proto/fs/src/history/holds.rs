@@ -14,6 +14,7 @@ use super::{HistoryChange, LegalHold, keys};
 use crate::attributes::{Ino, ROOT};
 use crate::errno::Errno;
 use crate::layout::{self, Dentry, Inode, TARGET_BYTES_MAX, table};
+use crate::level::{Feature, has};
 use crate::operation::{Operation, Outcome, Response};
 use crate::state::{Reader, Writer};
 
@@ -22,6 +23,10 @@ pub const HOLDS_MAX: usize = 1024;
 /// A file with more directories above its names counts as held beside any hold, but not for
 /// an erasure.
 const ABOVE_MAX: usize = 1024;
+/// The longest path from level 5. A request with it can still wait for approvals.
+pub const PATH_BYTES_MAX: usize = 20 << 10;
+/// The most names in a path, which bounds the work. No path of 4095 bytes has more.
+pub const PATH_NAMES_MAX: usize = 2048;
 /// The bytes at each end of a path that the log and the list of holds keep.
 const PATH_END_BYTES: usize = 400;
 
@@ -42,10 +47,11 @@ fn shortened(path: &Bytes) -> Bytes {
 
 impl Reader<'_> {
     pub(super) fn place<'a>(&self, path: &'a [u8]) -> Result<Place<'a>, Errno> {
-        if path.len() > TARGET_BYTES_MAX {
+        let mut names = path.split(|&byte| byte == b'/');
+        let fits = || path.len() <= PATH_BYTES_MAX && names.clone().count() <= PATH_NAMES_MAX;
+        if path.len() > TARGET_BYTES_MAX && !(has(self.tree, Feature::LongPaths) && fits()) {
             return Err(Errno::ENAMETOOLONG);
         }
-        let mut names = path.split(|&byte| byte == b'/');
         let first = names.next().unwrap_or_default();
         let top = retention::all(self.tree).find(|top| top.name == first).ok_or(Errno::EINVAL)?.ino;
         let step = |parent, name| {

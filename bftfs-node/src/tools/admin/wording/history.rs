@@ -4,8 +4,8 @@ use std::cmp::Ordering;
 
 use bftfs_fs::Errno;
 use bftfs_fs::history::{
-    Balance, FOR_EVER, HOLDS_MAX, History, HistoryChange, MANUAL_MAX, REMOVED_MAX,
-    RESERVATIONS_MAX, RETAINED_MAX, places,
+    Balance, FOR_EVER, HOLDS_MAX, History, HistoryChange, MANUAL_MAX, PATH_BYTES_MAX,
+    PATH_NAMES_MAX, REMOVED_MAX, RESERVATIONS_MAX, RETAINED_MAX, places,
 };
 use bftfs_node_server::history::quoted_path;
 use bftfs_node_server::period::{HistoryPeriod, date};
@@ -191,6 +191,11 @@ pub(crate) fn refused_path(path: &[u8], errno: Errno) -> String {
         }
         Errno::ENOENT => format!("there is no {path}"),
         Errno::ENOTDIR => format!("{path} leads through a file or link: give the real path"),
+        Errno::ENAMETOOLONG => format!(
+            "a name can have 255 bytes, and a path {PATH_BYTES_MAX} bytes and {PATH_NAMES_MAX} \
+             names, but only 4095 bytes below level 5. Hold a directory above it, or remove it on \
+             a mount when its period has passed: {path}"
+        ),
         Errno::ENODATA => format!("{path} has no hold of its own: {SEE_RETAINED}"),
         Errno::EPERM => format!("a hold covers {path}: release that first; {SEE_RETAINED}"),
         Errno::ENOTEMPTY => format!("{path} is not empty: erase its files first"),

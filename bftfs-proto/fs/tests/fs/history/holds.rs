@@ -80,6 +80,22 @@ fn the_longest_path_fits_into_the_log_and_depth_escapes_no_hold() {
 }
 
 #[test]
+fn from_level_5_a_path_of_more_than_4095_bytes_is_erased() {
+    let (long, too_long) = ("d".repeat(255), Err(Errno::ENAMETOOLONG));
+    for (level, depth, is_erased) in [(4, 15, true), (4, 16, false), (5, 79, true), (5, 80, false)]
+    {
+        let mut host = Host { checked: false, ..host_at(level) };
+        let top = host.retain("a");
+        let deepest = (0..depth).fold(top, |parent, _| host.ino(mkdir(parent, &long, 0o777)));
+        let erasure = erase(&format!("a{}", format!("/{long}").repeat(depth)), deepest);
+        host.order_as(ADMIN, &Operation::SetApprovals { needed: 2 });
+        assert_eq!(host.by(ADMIN, erasure.clone()).is_ok(), is_erased);
+        assert_eq!(host.by(DEPUTY, erasure), if is_erased { DONE } else { too_long.clone() });
+        assert_eq!(host.by(ADMIN, hold(&"a/".repeat(2048))), too_long);
+    }
+}
+
+#[test]
 fn from_level_4_every_cluster_has_a_log_which_the_guard_continues() {
     for (level, numbers) in [(3, &[1][..]), (4, &[1, 2, 3])] {
         let mut host = host_at(level);

@@ -71,8 +71,8 @@ pub(super) fn fill(
         );
         ensure!(
             visit.path.len() <= PATH_BYTES_MAX,
-            "nobody could check a path of more than {PATH_BYTES_MAX} bytes, so give a directory \
-             nearer to it, or without it: {}",
+            "nobody could check a path of more than {PATH_BYTES_MAX} bytes, so erase it, or \
+             give a directory nearer to it or without it: {}",
             shown(&visit.path)
         );
         (names, bytes) = (names + 1, bytes + size);
