@@ -13,6 +13,7 @@ pub(crate) mod dispatch;
 mod guard;
 mod handout;
 mod history;
+mod keepers;
 mod level;
 mod receipt;
 pub(crate) mod refresh;

@@ -14,7 +14,7 @@ use clap::Args;
 use serde_json::{Value, json};
 
 use super::change::{Requested, digest, request, review};
-use super::{capacity, clients, guard, history, level, replicas};
+use super::{capacity, clients, guard, history, keepers, level, replicas, retention};
 use crate::tools::admin::connection::requests::{Ended, Requests, SEE};
 use crate::tools::admin::connection::{NO_ADMINISTRATOR, Session, Unconfirmed};
 use crate::tools::admin::wording::review::{GUARDED, Review, describe, rule, shown};
@@ -37,17 +37,25 @@ pub(super) struct Withdraw {
     ended: bool,
 }
 
-fn to_json(all: &Requests, review: &Review, guarded: bool) -> Value {
+/// What an approver should know of a change.
+fn warnings(session: &Session, all: &Requests, review: &Review, change: &Operation) -> Vec<String> {
+    if let Operation::ChangeHistory(HistoryChange::Erase { path, ino }) = change {
+        let links = keepers::links(session, path, *ino);
+        return links.into_iter().chain(keepers::snapshots(session, path, *ino)).collect();
+    }
+    Slip::of_change(review, change, all).into_iter().map(|it| it.what).collect()
+}
+
+fn to_json(session: &Session, all: &Requests, review: &Review, guarded: bool) -> Value {
     let changes = all.changes().map(|(change, by)| {
         let by = by.into_iter().map(|AdminRequest { administrator, until, .. }| {
             json!({ "administrator": administrator.0, "until": date(*until) })
         });
-        let slips = Slip::of_change(review, change, all);
         json!({
             "change": digest(change).to_string(),
             "what": describe(change, review.history.as_ref()),
             "summary": review.summary(change),
-            "warnings": Value::from_iter(slips.into_iter().map(|it| it.what)),
+            "warnings": warnings(session, all, review, change),
             "asked": Value::from_iter(by),
         })
     });
@@ -73,7 +81,7 @@ fn to_json(all: &Requests, review: &Review, guarded: bool) -> Value {
     })
 }
 
-fn show_waiting(all: &Requests, review: &Review) {
+fn show_waiting(session: &Session, all: &Requests, review: &Review) {
     for (change, by) in all.changes() {
         println!("\n{}", review.summary(change));
         if let Operation::SetClient { client, record } = change
@@ -84,8 +92,8 @@ fn show_waiting(all: &Requests, review: &Review) {
                 println!("    with ANOTHER KEY: ask its owner");
             }
         }
-        for slip in Slip::of_change(review, change, all) {
-            println!("    warning: {}", slip.what);
+        for warning in warnings(session, all, review, change) {
+            println!("    warning: {warning}");
         }
         for AdminRequest { administrator, until, .. } in by {
             println!("    asked for by {} until {}", review.name(*administrator), date(*until));
@@ -99,7 +107,7 @@ pub(super) fn list_requests(session: &Session, as_json: bool) -> anyhow::Result<
     let (all, guarded) = (session.requests()?, session.is_guarded()?);
     let review = review(session, all.with_ended().map(|it| &it.change))?;
     if as_json {
-        println!("{}", to_json(&all, &review, guarded));
+        println!("{}", to_json(session, &all, &review, guarded));
         return Ok(());
     }
     println!("{}", rule(all.needed));
@@ -111,7 +119,7 @@ pub(super) fn list_requests(session: &Session, as_json: bool) -> anyhow::Result<
         println!("\nNOT MADE: {}", review.summary(&request.change));
         println!("    the request of {name} ended at {}: {why}", date(*time));
     }
-    show_waiting(&all, &review);
+    show_waiting(session, &all, &review);
     for id in all.askers().into_iter().filter(|id| *id != session.id) {
         if let numbers @ [_, .., last] = &all.joint_numbers(id)[..] {
             println!("\nto agree to all {} requests of {}:", numbers.len(), review.name(id));
@@ -203,6 +211,10 @@ fn agree(
         capacity::capacity(session, bytes, inodes, memory_bytes)
     } else if let Operation::RaiseLevel { level } = *change {
         level::raise_level(session, level, as_json)
+    } else if let Operation::ChangeHistory(HistoryChange::Hold { path }) = change {
+        retention::hold(session, path.clone())
+    } else if let Operation::ChangeHistory(HistoryChange::Erase { path, ino }) = change {
+        retention::erase(session, path, Some(*ino))
     } else if let Operation::ChangeHistory(change) = change {
         if let HistoryChange::Take { .. } = change {
             history::gather(session)?;

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::tools::admin::connection::Session;
 use crate::tools::admin::connection::clients::KnownClient;
-use crate::tools::admin::connection::past::Past;
+use crate::tools::admin::connection::past::{Past, refuse_link};
 use crate::tools::admin::connection::walk::{Tree, Visit, Walk};
 use crate::tools::admin::wording::runs::{action, exact_date, format_run, key_of};
 use crate::tools::progress::progress_count;
@@ -40,6 +40,7 @@ pub(super) fn authors(
     as_json: bool,
 ) -> anyhow::Result<()> {
     let (snapshot, file) = find_authored(session, path, snapshot)?;
+    refuse_link(&file, &[b"/", path].concat())?;
     let is_closed = |it: &io::Error| it.kind() == io::ErrorKind::BrokenPipe;
     let walk = Walk::new(Tree::OnDemand(session, snapshot), path, Some(file));
     match print_authors(session, walk, snapshot, as_json) {

@@ -10,7 +10,9 @@ use indicatif::ProgressBar;
 use serde_json::json;
 
 use crate::tools::admin::connection::Session;
-use crate::tools::admin::connection::past::{Names, Past, Pending, UNEXPECTED, absent, directory};
+use crate::tools::admin::connection::past::{
+    Names, Past, Pending, UNEXPECTED, absent, directory, refuse_link,
+};
 use crate::tools::admin::connection::walk::{Tree, Visit, Walk};
 use crate::tools::progress::progress_names;
 use crate::tools::text::shown;
@@ -51,6 +53,9 @@ pub(super) fn diff(session: &Session, diff: &Diff, as_json: bool) -> anyhow::Res
         eprintln!("{TOO_EARLY}");
     }
     let is_tree = tops.iter().flatten().any(|top| directory(top).is_some());
+    if !is_tree {
+        tops.iter().flatten().try_for_each(|top| refuse_link(top, &diff.path.absolute()))?;
+    }
     let name = if is_tree { b".".to_vec() } else { diff.path.last() };
     let walks = [0, 1].map(|side| Walk::new(Tree::Whole(both[side]), &name, tops[side]));
     let mut list = List { bar: progress_names("comparing"), as_json, is_empty: true };

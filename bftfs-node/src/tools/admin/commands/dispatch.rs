@@ -146,7 +146,7 @@ enum Command {
     /// End a hold. This needs the approvals
     Release(arguments::RetainedPath),
     /// Remove a retained file or empty directory before its period has passed, and name the
-    /// snapshots that still have it. This needs the approvals
+    /// snapshots and links that still have it. This needs the approvals
     Erase(arguments::RetainedPath),
 }
 
@@ -184,7 +184,7 @@ pub(crate) fn run(admin: Admin) -> anyhow::Result<ExitCode> {
         }
         Command::Hold(it) => retention::hold(session, it.path),
         Command::Release(it) => change_history(session, &HistoryChange::Release { path: it.path }),
-        Command::Erase(it) => retention::erase(session, it.path),
+        Command::Erase(it) => retention::erase(session, &it.path, None),
     };
     session.close();
     match done {

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
 use bftfs_fs::history::{History, HistoryChange, HistoryQuestion, PLACES_MAX, SCHEDULED_MAX};
-use bftfs_fs::{Ino, Operation, Response};
+use bftfs_fs::{Operation, Response};
 use bftfs_net::Clock;
 use bftfs_node_server::history::{HistoryReport, NO_DELEGATIONS};
 use bftfs_node_server::period::date;
@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use super::arguments::Command;
 use super::change::request_patiently;
-use super::diff;
+use super::{diff, keepers};
 use crate::tools::admin::connection::Session;
 use crate::tools::admin::connection::clients::name_of;
 use crate::tools::admin::wording::history::{SEE_LIST, describe, refusal};
@@ -94,8 +94,9 @@ pub(super) fn change_history(session: &Session, change: &HistoryChange) -> anyho
         bail!("nothing was changed: {}", refusal(change, errno, &before, places));
     }
     println!("done: {}", describe(change, Some(&before)));
-    if let HistoryChange::Erase { ino, .. } = *change {
-        name_keepers(session, ino)?;
+    if let HistoryChange::Erase { path, ino } = change {
+        let keepers = keepers::snapshots(session, path, *ino).join("\n");
+        println!("{}", if keepers.is_empty() { "no snapshot has it" } else { &keepers });
     }
     let takes = matches!(change, HistoryChange::Take { .. } | HistoryChange::Schedule { .. });
     if takes && before.is_disk_short {
@@ -163,18 +164,4 @@ fn list_snapshots(session: &Session, as_json: bool) -> anyhow::Result<()> {
 
 pub(super) fn report(history: &History) -> HistoryReport {
     HistoryReport::new(history, Clock::default().now().wall)
-}
-
-fn name_keepers(session: &Session, ino: Ino) -> anyhow::Result<()> {
-    let answer = session.send(Operation::AskHistory(HistoryQuestion::Keepers { ino }))?;
-    let Ok(Response::Snapshots(keepers)) = answer else {
-        bail!("it is erased, but the replicas did not say which snapshots have it")
-    };
-    let names: Vec<_> = keepers.into_iter().map(|(_, name)| name).collect();
-    if names.is_empty() {
-        println!("no snapshot has it");
-    } else {
-        println!("these snapshots still have it: {}", names.join(" "));
-    }
-    Ok(())
 }

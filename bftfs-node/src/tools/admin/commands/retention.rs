@@ -1,17 +1,21 @@
 //! `bftfs-node admin retain`, `retained`, `hold` and `erase`.
 
-use anyhow::bail;
+use anyhow::{Context as _, bail};
 use bftfs_fs::history::{HistoryChange, HistoryQuestion};
-use bftfs_fs::{Errno, FileType, Operation, Response};
+use bftfs_fs::{Attributes, Errno, FileType, Ino, Operation, Response};
 use bftfs_node_server::history::quoted_path;
 use bftfs_node_server::period::{HistoryPeriod, date};
 use bytes::Bytes;
 use serde_json::json;
 
 use super::arguments::Retain;
+use super::change::Requested;
 use super::history::{change_history, report};
+use super::keepers;
+use crate::tools::admin::connection::past::refuse_link;
 use crate::tools::admin::connection::{NO_ADMINISTRATOR, Session};
 use crate::tools::admin::wording::history::refused_path;
+use crate::tools::text;
 
 pub(super) fn retain(session: &Session, retain: Retain) -> anyhow::Result<()> {
     let Retain { name, period: HistoryPeriod(period_secs), owner, append_only, grace } = retain;
@@ -28,11 +32,11 @@ pub(super) fn retain(session: &Session, retain: Retain) -> anyhow::Result<()> {
 
 /// Warns first, so that an administrator whose request has to wait learns it too.
 pub(super) fn hold(session: &Session, path: Bytes) -> anyhow::Result<()> {
-    let find = |path| session.send(Operation::AskHistory(HistoryQuestion::Find { path }));
     let top = path.slice(..path.iter().position(|&byte| byte == b'/').unwrap_or(path.len()));
-    if let Ok(Response::Attributes(file)) = find(path.clone())?
-        && file.kind == FileType::Directory
-        && let Ok(Response::Attributes(top)) = find(top)?
+    let file = found(session, &path)?;
+    refuse_link(&file, &[b"/", &path[..]].concat()).context("nothing was changed")?;
+    if file.kind == FileType::Directory
+        && let top = found(session, &top)?
         && let Some(retention) = session.retention()?
         && retention.terms.iter().any(|(ino, terms)| *ino == top.ino && terms.grace_secs > 0)
     {
@@ -44,23 +48,25 @@ pub(super) fn hold(session: &Session, path: Bytes) -> anyhow::Result<()> {
     change_history(session, &HistoryChange::Hold { path })
 }
 
-/// Others approve the inode too, since a path can come to stand for another file.
-pub(super) fn erase(session: &Session, path: Bytes) -> anyhow::Result<()> {
-    let find = HistoryQuestion::Find { path: path.clone() };
-    let file = match session.send(Operation::AskHistory(find))? {
-        Ok(Response::Attributes(file)) => file,
+fn found(session: &Session, path: &Bytes) -> anyhow::Result<Attributes> {
+    match session.send(Operation::AskHistory(HistoryQuestion::Find { path: path.clone() }))? {
+        Ok(Response::Attributes(file)) => Ok(file),
         Err(Errno::EPERM) => bail!(NO_ADMINISTRATOR),
-        Err(errno) => bail!("nothing was changed: {}", refused_path(&path, errno)),
+        Err(errno) => bail!("nothing was changed: {}", refused_path(path, errno)),
         Ok(_) => bail!("the replicas sent an unexpected reply"),
-    };
-    if file.kind != FileType::Directory && file.nlink > 1 {
-        eprintln!(
-            "warning: the file has {} names, and stays until all are erased: `find -inum {}` \
-             on a mount lists them",
-            file.nlink, file.ino
-        );
     }
-    change_history(session, &HistoryChange::Erase { path, ino: file.ino })
+}
+
+/// Others approve the inode too, since a path can come to stand for another file.
+pub(super) fn erase(session: &Session, path: &Bytes, approved: Option<Ino>) -> anyhow::Result<()> {
+    let ino = approved.map_or_else(|| found(session, path).map(|file| file.ino), Ok)?;
+    let warn = |line: &String| eprintln!("warning: {line}");
+    keepers::links(session, path, ino).iter().for_each(warn);
+    let done = change_history(session, &HistoryChange::Erase { path: path.clone(), ino });
+    if done.as_ref().is_err_and(anyhow::Error::is::<Requested>) {
+        keepers::snapshots(session, path, ino).iter().for_each(warn);
+    }
+    done
 }
 
 pub(super) fn list_retained(session: &Session, as_json: bool) -> anyhow::Result<()> {
@@ -81,7 +87,7 @@ pub(super) fn list_retained(session: &Session, as_json: bool) -> anyhow::Result<
         lines.push(words.join(", "));
         let mut holds = Vec::new();
         for hold in retention.holds.iter().filter(|hold| hold.top == directory.ino) {
-            let (path, since) = (String::from_utf8_lossy(&hold.path), date(hold.since));
+            let (path, since) = (text::shown(&hold.path), date(hold.since));
             lines.push(format!("    {} on hold since {since}", quoted_path(&hold.path)));
             holds.push(json!({ "path": format!("/{path}"), "since": since }));
         }

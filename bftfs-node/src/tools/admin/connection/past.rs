@@ -130,6 +130,37 @@ pub(crate) fn absent(path: &Names, place: &str) -> anyhow::Error {
     )
 }
 
+/// Refuses a symbolic link. Whoever names one almost always means its target.
+pub(crate) fn refuse_link(file: &Attributes, path: &[u8]) -> anyhow::Result<()> {
+    let is_link = file.kind == FileType::Symlink;
+    ensure!(!is_link, "{} is a symbolic link: give its target, or its directory", shown(path));
+    Ok(())
+}
+
+/// The snapshots that have this path, each with its file. All are asked at once.
+pub(crate) fn find_in_all<'a>(
+    session: &'a Session,
+    history: &'a History,
+    path: &Bytes,
+) -> anyhow::Result<Vec<(Past<'a>, Ino)>> {
+    let tops = history.snapshots.iter().map(|snapshot| (Past { session, snapshot }, ROOT));
+    path.split(|&byte| byte == b'/').try_fold(tops.collect(), |above: Vec<_>, name| {
+        let ask = |(past, parent): (Past<'a>, Ino)| {
+            (past, past.start(Operation::Lookup { parent, name: path.slice_ref(name) }))
+        };
+        let mut found = Vec::new();
+        for (past, lookup) in above.into_iter().map(ask).collect::<Vec<_>>() {
+            match lookup.0.recv().unwrap_or(Err(Failure::Deadline))? {
+                Ok(Response::Attributes(file)) => found.push((past, file.ino)),
+                Err(Errno::ENOENT | Errno::ENOTDIR | Errno::ESTALE) => {}
+                Err(errno) => bail!("{}: {errno}", past.cannot_read(path)),
+                Ok(_) => bail!(UNEXPECTED),
+            }
+        }
+        Ok(found)
+    })
+}
+
 impl Pending {
     /// The response, or `None` for this error.
     pub(crate) fn unless(self, expected: Errno) -> anyhow::Result<Option<Response>> {
