@@ -27,7 +27,7 @@ pub(crate) fn prelude(lab: &Lab) -> Result<String> {
     ))
 }
 
-fn on_a_mount(script: &str) {
+pub(crate) fn on_a_mount(script: &str) {
     with_cluster(1, |lab| {
         let _mount = lab.mount("m", MountMode::Relatime)?;
         bash(lab, &(prelude(lab)? + script))
@@ -83,6 +83,24 @@ fn a_receipt_has_the_bytes_of_the_kept_one_and_is_whole_or_absent() {
         fails 'not signed by east' again long --sign key --signer east
         fails 'no receipt of /audit' again audit
         rm -r all; again long --sign key --signer east; again long --sign key --signer east
+        "#,
+    );
+}
+
+#[test]
+fn a_receipt_in_a_retained_directory_is_whole_or_leaves_nothing() {
+    on_a_mount(
+        r#"
+        admin retain kept --for 7y --append-only; mkdir m/tree; seq 9 >m/tree/file
+        sync m/tree; admin snapshot take s
+        ssh-keygen -q -t ed25519 -N '' -f key; echo "east $(<key.pub)" >signers
+        sign() { admin receipt s tree --out m/kept/r --signer east --sign $1; }
+        fails 'cannot sign' sign signers
+        admin reserve kept --bytes 300; fails 'No space' sign key
+        [[ -z $(ls -A m/kept) ]]
+        admin reserve kept --remove; sign key
+        [[ $(ls -A m/kept) == r ]]
+        bftfs-check-receipt signers 1 $id m/kept/r m/tree
         "#,
     );
 }

@@ -3,21 +3,24 @@
 mod format;
 mod reading;
 
+use std::env::temp_dir;
 use std::fs::{self, File, Permissions};
-use std::io::Write as _;
+use std::io::{self, Write as _};
+use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use anyhow::{Context as _, bail, ensure};
-use bftfs_fs::history::History;
-use bftfs_fs::{Attributes, FileType};
+use anyhow::{Context as _, ensure};
+use bftfs_fs::Attributes;
+use bftfs_fs::history::{History, RETENTION_XATTR};
 use bftfs_net::input::parse_bytes;
 use clap::Args;
+use rustix::fs::{AtFlags, CWD, OFlags, getxattr, linkat, open};
 use serde_json::json;
 
 use crate::tools::admin::connection::Session;
-use crate::tools::admin::connection::past::{Names, Past, absent};
+use crate::tools::admin::connection::past::{Names, Past, absent, refuse_link};
 use crate::tools::text::shown;
 use format::{Lists, NAMESPACE, STATEMENT};
 
@@ -129,18 +132,14 @@ impl Receipt {
     }
 
     fn top(&self, past: Past<'_>) -> anyhow::Result<Attributes> {
-        match past.find(&self.path)? {
-            None => Err(absent(&self.path, &format!("the snapshot {:?}", past.snapshot.name))),
-            Some(top) if top.kind == FileType::Symlink => {
-                bail!("{} is a symbolic link: give its target", shown(&self.path.absolute()))
-            }
-            Some(top) => Ok(top),
-        }
+        let absent = || absent(&self.path, &format!("the snapshot {:?}", past.snapshot.name));
+        let top = past.find(&self.path)?.ok_or_else(absent)?;
+        refuse_link(&top, &self.path.absolute()).map(|()| top)
     }
 
     /// The receipt gets its name only when it is whole, signed and durable.
     fn make(&self, past: Past<'_>, out: &Path, as_json: bool) -> anyhow::Result<()> {
-        let (top, place) = (self.top(past)?, out.display());
+        let (top, place) = (self.top(past)?, shown(out.as_os_str().as_encoded_bytes()));
         ensure!(out.symlink_metadata().is_err(), "{place} exists: give --out a new directory");
         let cannot_write = || format!("cannot write {place}");
         let whole = std::path::absolute(out).with_context(cannot_write)?;
@@ -148,10 +147,13 @@ impl Receipt {
         if self.latest.is_some() {
             fs::create_dir_all(parent).with_context(cannot_write)?;
         }
+        // There, a draft may be impossible to rename or remove.
+        let is_retained = getxattr(parent, RETENTION_XATTR, &mut [0_u8; 0]).is_ok();
+        let (beside, mode) = if is_retained { (&*temp_dir(), 0o700) } else { (parent, 0o777) };
         let mut draft = tempfile::Builder::new()
             .prefix(".unfinished-receipt-")
-            .permissions(Permissions::from_mode(0o777))
-            .tempdir_in(parent)
+            .permissions(Permissions::from_mode(mode))
+            .tempdir_in(beside)
             .with_context(cannot_write)?;
         let mut lists = Lists::create(draft.path())?;
         let (names, bytes) = reading::fill(&mut lists, past, (&self.path, top), self.max_bytes)?;
@@ -162,12 +164,16 @@ impl Receipt {
                 .with_context(|| format!("cannot sign with {}", key.display()))?;
         }
         let sync = |directory: &Path| File::open(directory)?.sync_all();
-        let moved = sync(draft.path()).and_then(|()| fs::rename(draft.path(), out));
-        draft.disable_cleanup(moved.is_ok());
+        let moved = if is_retained {
+            copy(draft.path(), parent, out).and_then(|()| sync(out))
+        } else {
+            sync(draft.path()).and_then(|()| fs::rename(draft.path(), out))
+        };
+        draft.disable_cleanup(moved.is_ok() && !is_retained);
         moved.and_then(|()| sync(parent)).with_context(cannot_write)?;
         if as_json {
             let made = json!({
-                "out": place.to_string(),
+                "out": place,
                 "snapshot": past.snapshot.name,
                 "names": names,
                 "bytes": bytes,
@@ -185,6 +191,25 @@ impl Receipt {
         }
         Ok(())
     }
+}
+
+/// Nothing gets a name in `parent` before all is stored there. The statement comes last, since it
+/// marks a whole receipt.
+fn copy(draft: &Path, parent: &Path, out: &Path) -> io::Result<()> {
+    let mut files = Vec::new();
+    for entry in fs::read_dir(draft)? {
+        let (name, flags) = (entry?.file_name(), OFlags::TMPFILE | OFlags::WRONLY);
+        let mut file = File::from(open(parent, flags, 0o666.into())?);
+        io::copy(&mut File::open(draft.join(&name))?, &mut file)?;
+        file.sync_all()?;
+        files.push((name, file));
+    }
+    files.sort_by_key(|(name, _)| name == STATEMENT);
+    fs::create_dir(out)?;
+    files.iter().try_for_each(|(name, file)| {
+        let unnamed = format!("/proc/self/fd/{}", file.as_raw_fd());
+        Ok(linkat(CWD, unnamed, CWD, out.join(name), AtFlags::SYMLINK_FOLLOW)?)
+    })
 }
 
 fn sign(receipt: &Path, key: &Path, signer: &str) -> anyhow::Result<()> {
