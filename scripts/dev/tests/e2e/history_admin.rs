@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::lab::{Lab, with_cluster, with_more_options, with_options};
+use crate::receipts::on_a_mount;
 use crate::small_disk::said;
 use crate::timing::bound;
 
@@ -261,6 +262,94 @@ fn a_mistake_is_named_and_changes_nothing() {
         assert_eq!(lists(lab)?, before);
         Ok(())
     });
+}
+
+#[test]
+fn a_symbolic_link_is_not_taken_for_its_target() {
+    on_a_mount(
+        r#"
+        admin retain cases --for 7y; mkdir m/cases/17; ln -s 17 m/cases/now
+        admin snapshot take s
+        for command in hold authors 'snapshot diff s s'; do
+            fails '/cases/now is a symbolic link' admin $command cases/now/
+        done
+        [[ $(admin retained) != *hold* ]]
+        fails 'no hold of its own' admin release cases/now
+        [[ $(admin erase cases/now 2>&1) == *'its target is not erased'* ]]
+        [[ $(admin authors cases) != *now* ]]
+        "#,
+    );
+}
+
+#[test]
+fn asking_for_the_present_state_ends_an_own_request_about_the_same_thing() {
+    with_cluster(1, |lab| {
+        let (retain, daily) = ("retain a --for 7y", "snapshot schedule s --every 1d --keep 9d");
+        for line in [retain, daily, "hold a", "capacity --inodes 9999", "set dev --admin", "guard"]
+        {
+            run(lab, line)?;
+        }
+        run(lab, "approvals 2")?;
+        run_as(lab, "admin", "retain other --for 1d", REQUESTED)?;
+        run_as(lab, "dev", "retain a --for 1d", REQUESTED)?;
+        let waiting = || json_of(lab, "approvals").map(|it| it["changes"].clone());
+        let before = waiting()?;
+        for (slip, correction) in [
+            ("retain a --for 7d", retain),
+            ("release a", "hold a"),
+            ("snapshot unschedule s", daily),
+            ("capacity --inodes 99", "capacity --inodes 9999"),
+            ("approvals 1", "approvals 2"),
+            ("set dev --read-only", "set dev --read-write"),
+        ] {
+            run_as(lab, "admin", slip, REQUESTED)?;
+            has(&run(lab, correction)?, &["your earlier request, which is withdrawn"]);
+            assert_eq!(waiting()?, before, "{slip}");
+        }
+        run_as(lab, "admin", "snapshot schedule t --every 1d --keep 9d", REQUESTED)?;
+        has(&run_as(lab, "admin", "snapshot unschedule t", REFUSED)?, &["request still waits"]);
+        Ok(())
+    });
+}
+
+#[test]
+fn all_who_erase_a_file_learn_what_keeps_it() {
+    on_a_mount(
+        r#"
+        admin retain cases --for 7y --grace 1h; mkdir m/cases/sub
+        admin snapshot take empty; echo private >m/cases/scan; admin snapshot take monday
+        echo private >m/cases/new; mv m/cases/{new,scan}; admin snapshot take tuesday
+        admin set dev --admin; admin approvals 2
+        fails 'an earlier file with this path: monday' admin erase cases/scan
+        ln m/cases/scan m/cases/sub/twin; who=dev
+        number=$(admin approvals | sed -n 's/.*admin approve //p')
+        for command in approvals 'approvals --json' "approve $number"; do
+            said=$(admin $command 2>&1)
+            [[ $said == *'2 names'*/cases/sub/twin*'have it: tuesday'*'this path: monday'* ]]
+            [[ $said != *empty* ]]
+        done
+        "#,
+    );
+}
+
+#[test]
+fn names_stay_text_and_distinct() {
+    on_a_mount(
+        r#"
+        for name in $'\xe9' $'\xe8' '\xe8' $'\xc2\x9b\xe2\x80\xae'; do
+            admin retain "é$name" --for 1d; admin hold "é$name"
+        done
+        for shown in 'é\xe9' 'é\xe8' 'é\x5cxe8' 'é\xc2\x9b\xe2\x80\xae'; do
+            [[ $(admin retained) == *"\"/$shown\" for 1d"* ]]
+            json=${shown//\\/\\\\}
+            [[ $(admin retained --json) == *"\"name\":\"$json\""* ]]
+            [[ $(admin retained --json) == *"\"path\":\"/$json\""* ]]
+        done
+        fails 'subtree \x1b: \x1b: ' admin set dev --subtree $'\e'
+        admin set dev --subtree é$'\xe9'
+        [[ $(admin list --json) == *'"subtree_path":"/é\\xe9"'* ]]
+        "#,
+    );
 }
 
 mod long {
