@@ -14,9 +14,7 @@ use bytes::Bytes;
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, Tag, UnboundKey};
 use ring::hkdf::{HKDF_SHA256, Prk, Salt};
 
-use crate::layout::object::STRIDE;
-
-/// The plaintext of a full unit, in bytes.
+/// The plaintext of a full unit, in bytes: an eighth of a cold block with its header.
 pub const UNIT_BYTES: usize = 4102;
 /// A full unit with its nonce and its tag, in bytes.
 pub const STORED_UNIT_BYTES: usize = UNIT_BYTES + OVERHEAD_BYTES;
@@ -24,8 +22,6 @@ const TAG_BYTES: usize = 16;
 const OVERHEAD_BYTES: usize = NONCE_LEN + TAG_BYTES;
 const UNIT: u64 = UNIT_BYTES as u64;
 const STORED_UNIT: u64 = STORED_UNIT_BYTES as u64;
-// No unit has bytes of two cold blocks.
-const _: () = assert!(STRIDE.is_multiple_of(UNIT_BYTES));
 
 /// The size of an object that has `len` bytes of plaintext.
 pub fn stored_len(len: u64) -> u64 {

@@ -25,7 +25,9 @@ pub(crate) fn missing_names(files: &[Text]) -> Vec<String> {
 /// Options in documents that no source has, as text or as a field of a command line.
 pub(crate) fn missing_options(files: &[Text]) -> Vec<String> {
     /// Of docker, git, rsync and getfattr.
-    const FOREIGN: [&str; 8] = [
+    const FOREIGN: [&str; 10] = [
+        "no-super",
+        "no-o",
         "cap-add",
         "security-opt",
         "stop-timeout",

@@ -8,12 +8,10 @@ use std::io;
 use std::ops::Range;
 
 use bftfs_proto::contents::PIECE_BYTES;
-use bytes::Bytes;
 
 use super::pack;
-use super::window::PackWindow;
 use crate::disk::Disk;
-use crate::encryption::{MasterKey, Plaintext, stored_len, stored_range};
+use crate::encryption::{stored_len, stored_range};
 
 pub(crate) const DIRECTORY: &str = "cold";
 pub(crate) const LISTED: &str = "list";
@@ -81,15 +79,6 @@ impl ObjectName {
     /// The bytes of the object that have this range of the pack.
     pub(crate) fn stored_range(self, range: Range<u64>) -> Range<u64> {
         if self.is_encrypted { stored_range(&range, stored_len(self.len)) } else { range }
-    }
-
-    /// What the object's bytes from `at` on have of the pack.
-    pub(crate) fn decode(self, tag: &str, key: &MasterKey, at: u64, stored: Bytes) -> PackWindow {
-        if self.is_encrypted {
-            PackWindow::decrypt(&key.object(&self.key(tag)), at, &stored)
-        } else {
-            PackWindow::Plain(Plaintext::whole(at, stored))
-        }
     }
 
     /// The window of this size that has the byte `at`.

@@ -4,11 +4,13 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use super::object::STRIDE;
-use crate::encryption::{ObjectKey, Plaintext, STORED_UNIT_BYTES, UNIT_BYTES};
+use super::object::{ObjectName, STRIDE};
+use crate::encryption::{MasterKey, Plaintext, STORED_UNIT_BYTES, UNIT_BYTES};
 
 /// Size of the units of one block with its header, in bytes.
 const STORED_STRIDE: usize = STRIDE / UNIT_BYTES * STORED_UNIT_BYTES;
+// No unit has bytes of two blocks.
+const _: () = assert!(STRIDE.is_multiple_of(UNIT_BYTES));
 
 #[derive(Clone, Debug)]
 pub(crate) enum PackWindow {
@@ -18,14 +20,20 @@ pub(crate) enum PackWindow {
     Decrypted(u64, Vec<Plaintext>),
 }
 
-impl PackWindow {
-    /// Takes an object's bytes from `at` on, where a block begins.
-    pub(crate) fn decrypt(key: &ObjectKey, at: u64, stored: &[u8]) -> Self {
+impl ObjectName {
+    /// What the object's bytes have of the pack. They are from `at` on, where a block begins.
+    pub(crate) fn decode(self, tag: &str, key: &MasterKey, at: u64, stored: Bytes) -> PackWindow {
+        if !self.is_encrypted {
+            return PackWindow::Plain(Plaintext::whole(at, stored));
+        }
+        let key = key.object(&self.key(tag));
         let blocks = (at..).step_by(STORED_STRIDE).zip(stored.chunks(STORED_STRIDE));
         let blocks = blocks.map(|(at, units)| key.decrypt(at, units));
-        Self::Decrypted(at / STORED_STRIDE as u64, blocks.collect())
+        PackWindow::Decrypted(at / STORED_STRIDE as u64, blocks.collect())
     }
+}
 
+impl PackWindow {
     /// This range of the pack, within one block and its header, unless it has not decrypted.
     pub(crate) fn get(&self, range: Range<u64>) -> Option<Bytes> {
         match self {
