@@ -80,7 +80,8 @@ impl FileClient {
     /// From now on, a [`FileCall::Change`] that writes at the end of an undelegated file ends at
     /// once, with the attributes that it is expected to leave. This client's other calls on the
     /// file wait for it, as do a sync of the root and the release of locks that it held then. A
-    /// refusal is a write-back error.
+    /// refusal is a write-back error. It fails one write with `append` through each handle. Further
+    /// appends wait for the replicas until one succeeds.
     pub fn enable_async_append(&mut self) {
         self.behind.appends.is_on = true;
     }

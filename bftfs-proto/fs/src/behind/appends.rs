@@ -203,7 +203,7 @@ impl Appends {
 
 impl WriteBehind {
     /// Acknowledges a write at the end of a file that was last `seen` so. `None` if it is another
-    /// call or there is no room.
+    /// call, there is no room, or it follows a loss.
     pub(crate) fn append(
         &mut self,
         (now, time): (Mono, Time),
@@ -216,8 +216,8 @@ impl WriteBehind {
         let size = self.appends.queues.get(&ino).map_or(seen.size, |queue| queue.attributes.size);
         let seen = Attributes { size, ..seen };
         let is_at_end = append || offset == seen.size;
-        if !is_at_end || self.owns(ino) || !(1..=write_bytes_max(credentials)).contains(&data.len())
-        {
+        let fits = (1..=write_bytes_max(credentials)).contains(&data.len());
+        if !is_at_end || !fits || self.owns(ino) || self.lost.is_stalled(ino) {
             return None;
         }
         let (number, who) = (self.appends.last_number + 1, credentials.clone());

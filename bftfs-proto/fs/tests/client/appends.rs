@@ -123,6 +123,83 @@ fn a_refused_append_and_all_behind_it_are_rescued_and_reported() {
     assert_eq!(rig.contents(file.ino), "ag");
 }
 
+/// The replicas refuse an append that has returned.
+fn lose(rig: &mut Rig, file: File) {
+    log(rig, file, "x");
+    rig.answer_held(&Err(Errno::ENOSPC));
+}
+
+/// Appends a letter, which must wait for the replicas. They have room for it, or not.
+#[track_caller]
+fn log_slowly(rig: &mut Rig, file: File, letter: &'static str, has_room: bool) {
+    let ticket = rig.start(0, append(file, letter));
+    assert_eq!(rig.result(ticket), None);
+    if has_room {
+        rig.deliver(rig.held::<1>()[0]);
+    } else {
+        rig.answer_held(&Err(Errno::ENOSPC));
+    }
+    assert_eq!(rig.outcome(ticket).err(), (!has_room).then_some(Errno::ENOSPC));
+}
+
+#[test]
+fn a_logger_resumes_after_one_failed_append_and_still_hears_of_the_loss() {
+    let (mut rig, file) = logger();
+    let second = rig.open(0, file.ino);
+    for round in 1..=2 {
+        lose(&mut rig, file);
+        assert_eq!([file, second].map(|it| rig.call(0, append(it, "-"))), [EIO, EIO]);
+        (0..3).for_each(|_| log_slowly(&mut rig, file, "-", false));
+        assert_eq!(rig.rescues.len(), round);
+        log_slowly(&mut rig, file, "a", true);
+        log(&mut rig, second, "b");
+        rig.deliver(rig.held::<1>()[0]);
+    }
+    rig.resume();
+    let calls = [file.write("?"), file.change([truncate(file.ino, 9)]), file.flush(1), file.sync()];
+    assert_eq!(calls.map(|call| rig.call(0, call)), [EIO; 4]);
+    assert_eq!((rig.call(0, file.sync()), rig.contents(file.ino)), (DONE, "abab".into()));
+}
+
+#[test]
+fn neither_new_handles_nor_new_files_repeat_a_loss() {
+    let (mut rig, file) = logger();
+    lose(&mut rig, file);
+    rig.close(file);
+    let (again, other) = (rig.open(0, file.ino), rig.create(0, ROOT, "other"));
+    for handle in [again, other] {
+        log_slowly(&mut rig, handle, "-", false);
+    }
+    // Another file may have room of its own.
+    log_slowly(&mut rig, other, "a", true);
+    log_slowly(&mut rig, again, "-", false);
+    log(&mut rig, other, "b");
+    assert_eq!(rig.rescues.len(), 1);
+}
+
+#[test]
+fn a_synchronous_logger_resumes_too() {
+    let (mut rig, file) = logger();
+    lose(&mut rig, file);
+    rig.resume();
+    let written = ["a", "b", "c"].map(|data| {
+        let write = Operation::Write { ino: file.ino, offset: 0, append: true, data: data.into() };
+        rig.call(0, FileCall::Change { open: file.open, parts: vec![write], synced: true }).is_ok()
+    });
+    assert_eq!((written, rig.contents(file.ino)), ([false, true, true], "bc".into()));
+    assert_eq!(rig.call(0, file.sync()), EIO);
+}
+
+#[test]
+fn a_logger_that_has_lost_a_lock_does_not_resume() {
+    let (mut rig, file) = logger();
+    rig.call(0, file.lock(1)).unwrap();
+    log(&mut rig, file, "a");
+    rig.lose_session(0);
+    rig.resume();
+    assert_eq!(["b", "c", "d"].map(|it| rig.call(0, append(file, it))), [EIO; 3]);
+}
+
 #[test]
 fn joined_appends_are_stored_as_far_as_there_is_room() {
     let lines = ["a", "bb", "ccc", "d", "ee", "fff", "g"];

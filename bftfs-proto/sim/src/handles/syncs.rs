@@ -20,6 +20,9 @@ struct Handle {
     /// The records since the last sync through it. I35 if it has written them. I36 if the other
     /// handle has: each must be told of a loss.
     unsynced: Vec<(u64, &'static str)>,
+    /// With `async_append`, those from before a write that gave EIO. Appends resume after that, so
+    /// only an fsync covers them.
+    doubted: Vec<(u64, &'static str)>,
     /// The losses of the mount that it has reported, or that came before the file.
     reported: u64,
     /// A synchronous write has failed, which the next sync may report too.
@@ -36,15 +39,25 @@ impl Syncs {
         let parent = if me.one_in(3) { me.mkdir(ROOT, me.new_name()).await? } else { home };
         let first = me.create(parent, me.new_name()).await?;
         let files = [first, me.open(first.ino, true).await?];
-        let mut handles =
-            files.map(|file| Handle { file, unsynced: Vec::new(), reported, has_failed: false });
+        let mut handles = files.map(|file| Handle {
+            file,
+            unsynced: Vec::new(),
+            doubted: Vec::new(),
+            reported,
+            has_failed: false,
+        });
         for _ in 0..me.draw(2..8) {
             if me.one_in(2) {
                 handles.swap(0, 1);
             }
             let [handle, other] = &mut handles;
             let (record, synced) = (me.number(), me.one_in(8));
-            let is_written = me.write(handle.file, None, record, synced).await.is_ok();
+            let result = me.write(handle.file, None, record, synced).await;
+            let (is_written, resumes) =
+                (result.is_ok(), me.kernel().mounts[me.mount].plan.async_append);
+            if resumes && result == Err(Failed::With(Errno::EIO)) {
+                handle.doubted.append(&mut handle.unsynced);
+            }
             handle.unsynced.extend(is_written.then_some((record, "I35")));
             other.unsynced.extend(is_written.then_some((record, "I36")));
             if synced && is_written {
@@ -70,7 +83,10 @@ impl Syncs {
     /// I36: no handle reports a loss twice.
     async fn sync(&self, me: &Process<'_>, handle: &mut Handle) {
         match me.sync(handle.file).await {
-            Ok(()) => self.promise(handle),
+            Ok(()) => {
+                handle.unsynced.append(&mut handle.doubted);
+                self.promise(handle);
+            }
             Err(Failed::With(errno)) => {
                 let is_news = handle.reported < losses(me);
                 me.require(errno == Errno::EIO && (is_news || handle.has_failed), || {
@@ -79,6 +95,7 @@ impl Syncs {
                 me.note(Case::LossReported, is_news);
                 (handle.reported, handle.has_failed) = (losses(me), false);
                 handle.unsynced.clear();
+                handle.doubted.clear();
             }
             Err(Failed::Unknown) => {}
         }

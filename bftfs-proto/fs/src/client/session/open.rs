@@ -72,6 +72,8 @@ pub(super) struct Handle {
     pub(super) growth: Growth,
     /// The losses of the file from before it was opened, or that an fsync through it has reported.
     pub(super) reported: u64,
+    /// The losses that a failed append through it has reported. They stop no further append.
+    pub(super) resumes_after: u64,
     /// How often the file had lost its locks when it was opened.
     pub(super) lost_locks: u64,
     /// A synchronous change or a mapping met an error, and no fsync has reported that.
@@ -219,6 +221,7 @@ impl Step<'_> {
             reading: Reading::new(0),
             growth: Growth::default(),
             reported: self.behind.losses(ino),
+            resumes_after: 0,
             lost_locks: self.session.locks.losses(ino),
             has_error: false,
         };

@@ -3,7 +3,8 @@
 //! As with Linux's `errseq_t`, each file has a count of losses, and each handle the count that it
 //! has reported. An unreported error is returned by the next fsync, even on a file opened later.
 //! Until an fsync through a handle has reported a loss, no contents change through that handle:
-//! that could leave zeros in place of the lost bytes.
+//! that could leave zeros in place of the lost bytes. `O_APPEND` leaves none, and loggers never
+//! sync. So where appends return at once, they resume after one has failed.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -94,6 +95,10 @@ impl Step<'_> {
             && let Some(file) = self.session.files.open.get(&writer.ino)
         {
             writer.reported = writer.reported.max(file.reported);
+        } else if let Operation::Write { append: true, .. } = first
+            && let Some(handle) = self.session.files.handles.get(&open)
+        {
+            writer.reported = writer.reported.max(handle.resumes_after);
         }
         self.session.files.open.entry(writer.ino).and_modify(|file| file.changes += 1);
         self.mark(&mut job, Key::Writes(writer.ino));
@@ -130,6 +135,13 @@ impl Step<'_> {
         let response = match (answer, change.written) {
             (Ok(Ok(mut response)), written) => {
                 if let Response::Written { count, attributes } = &mut response {
+                    if let Operation::Write { offset, append, .. } = job.call.operation
+                        && job.has_waited
+                        && *count > 0
+                        && (append || offset.saturating_add((*count).into()) == attributes.size)
+                    {
+                        self.behind.note_stored(writer.ino);
+                    }
                     *count = count.saturating_add(written.map_or(0, |(before, _)| before));
                     change.written = Some((*count, *attributes));
                     self.session.files.note_writer(attributes);
@@ -149,13 +161,32 @@ impl Step<'_> {
                 return self.end_job(&job, result);
             }
             (_, Some((count @ 1.., attributes))) => Response::Written { count, attributes },
-            (error, _) => return self.end_job(&job, error),
+            (error, _) => {
+                if error == IO_ERROR && !job.is_cancelled {
+                    self.resume_appends(&job, writer, change.synced);
+                }
+                return self.end_job(&job, error);
+            }
         };
         if !change.synced {
             return self.end_job(&job, Ok(Ok(response)));
         }
         (job.kind, job.call.operation) = (Kind::Sync(writer, Some(response)), Operation::Null);
         self.advance(job);
+    }
+
+    /// A change gives EIO. If it is an append, its program now knows of the losses so far.
+    fn resume_appends(&mut self, job: &Job, writer: Writer, synced: bool) {
+        if self.behind.appends.is_on
+            && let Operation::Write { append: true, .. } = job.call.operation
+            && let Some(handle) = self.session.files.handles.get_mut(&writer.open)
+        {
+            handle.resumes_after = self.behind.losses(writer.ino);
+            // Or the next one would be stored, and fail all the same.
+            if synced {
+                self.behind.tell_lost(writer.ino);
+            }
+        }
     }
 
     /// After an error the kernel ends msync itself, and the client would never learn that the
@@ -191,6 +222,7 @@ impl Step<'_> {
         let (files, losses) = (&mut self.session.files, self.behind.losses(writer.ino));
         let handle = files.handles.get_mut(&writer.open);
         let reported = handle.as_ref().map_or(writer.reported, |handle| handle.reported);
+        let reported = if response.is_some() { reported.max(writer.reported) } else { reported };
         let has_lost = reported < losses || self.behind.losses(ROOT) != writer.all_losses;
         let has_error = response.is_none() && handle.as_ref().is_some_and(|it| it.has_error);
         if has_lost || has_error {
