@@ -4,14 +4,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context as _, bail};
-use bftfs_fs::{Call, Credentials, FileSystem, Operation, Response, Statistics, decode_outcome};
+use bftfs_fs::statistics;
 use bftfs_net::ClusterFile;
 use bftfs_node_server::level::known_level;
 use bftfs_node_server::site::site;
 use bftfs_proto::engine::Record;
 use bftfs_proto::message::StateRoot;
-use bftfs_proto::service::{Context, Service as _};
-use bftfs_proto::types::{ClientId, ReplicaId, Seq, SessionId, View};
+use bftfs_proto::types::{ReplicaId, View};
 use bftfs_proto::{Tree, codec};
 use bftfs_store::data::{self, ReadOnlyData};
 use bftfs_store::disk::IdentityFile;
@@ -147,7 +146,7 @@ pub fn inspect(cluster: &Path, me: ReplicaId, data: &Path) -> anyhow::Result<Ins
     let checkpoint = found.map(|found| -> anyhow::Result<_> {
         let root: StateRoot = codec::decode(&found.meta)?;
         let tree = Tree::open_paged(root.service, Arc::new(store.blocks()), None);
-        let used = tree.ok().and_then(|tree| statistics(&tree, &root));
+        let used = tree.ok().and_then(|tree| statistics(&tree));
         Ok(CheckpointInspection {
             seq: root.seq.0,
             state: root.digest(&file.cluster().id).to_string(),
@@ -170,18 +169,6 @@ pub fn inspect(cluster: &Path, me: ReplicaId, data: &Path) -> anyhow::Result<Ins
         store: store.contents(),
         checkpoint: checkpoint.transpose()?,
     })
-}
-
-/// Reads the statistics of the file system.
-fn statistics(tree: &Tree, root: &StateRoot) -> Option<Statistics> {
-    let call = Call { credentials: Credentials::default(), operation: Operation::Statfs };
-    let context =
-        Context { client: ClientId(0), session: SessionId(0), time: root.time, seq: Seq(0) };
-    let answer = FileSystem::new(0, 0).query(tree, &context, &call.encode())?;
-    match decode_outcome(&answer.result.to_bytes()).ok()?.ok()? {
-        Response::Statistics(statistics) => Some(statistics),
-        _ => None,
-    }
 }
 
 /// Checks the whole data directory of a stopped replica and returns the damage found.

@@ -3,13 +3,13 @@
 use bftfs_proto::types::SessionId;
 use bftfs_state::Tree;
 
-use crate::attributes::Ino;
-use crate::call::Credentials;
+use crate::attributes::{Ino, Statistics};
+use crate::call::{Call, Credentials};
 use crate::errno::Errno;
 use crate::execute::Executor;
 use crate::history::snapshots;
-use crate::operation::{Operation, Outcome, Touch};
-use crate::rules::FREE;
+use crate::operation::{Operation, Outcome, Response, Touch};
+use crate::rules::{Admitted, FREE};
 use crate::state::{Delegated, Reach, Reader, Writer};
 
 /// Reads a state that no cluster serves, or its snapshot with this number, as the superuser.
@@ -35,6 +35,15 @@ pub fn inspect(tree: &Tree, snapshot: Option<u64>, read: &Operation) -> Outcome 
     // Nobody else takes the notes.
     tree.objects();
     outcome
+}
+
+/// The statistics of the whole file system, in which reserved room is free.
+#[must_use]
+pub fn statistics(tree: &Tree) -> Option<Statistics> {
+    let call = Call { credentials: Credentials::default(), operation: Operation::Statfs };
+    let admitted = Admitted::by_holder(call, Reach::Shared, &FREE).ok()?;
+    let outcome = admitted.reader(tree, SessionId(0)).statfs();
+    if let Ok(Response::Statistics(found)) = outcome { Some(found) } else { None }
 }
 
 /// Executes reads, and leaves atime alone.

@@ -57,7 +57,7 @@ pub use deprecated::clients::*;
 pub use deprecated::*;
 pub use errno::Errno;
 pub use execute::Effect;
-pub use inspect::inspect;
+pub use inspect::{inspect, statistics};
 pub use level::{LEVEL, LevelOf, agreed_level, claimed_level, highest_level, level_report};
 pub use operation::{
     AdminLogEntry, AdminRequest, Allocation, COPY_BYTES_MAX, Capacity, DirectoryEntry, DiskSpace,

@@ -206,6 +206,8 @@ pub(crate) struct Admitted {
     pub(crate) sweeps: bool,
     /// The top of the client's subtree, if the call has to be kept within that.
     top: Option<Ino>,
+    /// Its client, unless it is a report or comes from a log.
+    client: Option<ClientId>,
     /// The snapshot that it reads.
     at: Option<Moment>,
     /// Only the digest of a long answer is needed.
@@ -246,6 +248,7 @@ pub(crate) fn admit(
         call,
         reach: Reach::Shared,
         top: rule.subtree,
+        client: Some(client),
         rule,
         sweeps: true,
         at,
@@ -270,6 +273,7 @@ impl Admitted {
             rule: rule.clone(),
             sweeps: true,
             top: None,
+            client: None,
             at: None,
             is_for_digest: false,
         })
@@ -297,6 +301,7 @@ fn admit_replica(Call { operation, .. }: Call) -> Result<Admitted, Errno> {
         rule: Rule::default(),
         sweeps: true,
         top: None,
+        client: None,
         at: None,
         is_for_digest: false,
     })
@@ -387,8 +392,13 @@ impl Admitted {
         Err(if is_held { Errno::EBUSY } else { Errno::ESTALE })
     }
 
-    /// Translates an outcome to the client's view of its subtree.
+    /// Translates an outcome to the client's view of its subtree and its room.
     pub(crate) fn show(&self, tree: &Tree, mut outcome: Outcome) -> Outcome {
+        if let (Some(client), Ok(Response::Statistics(shown))) = (self.client, &mut outcome)
+            && has(tree, Feature::ShownBalances)
+        {
+            tree.uncounted(|| self.reader(tree, NO_SESSION).show_room(client, shown));
+        }
         let (Some(top), Ok(reply)) = (self.top, &mut outcome) else { return outcome };
         let hide = |ino: &mut Ino| {
             if *ino == top {

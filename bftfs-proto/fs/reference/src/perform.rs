@@ -183,11 +183,12 @@ impl Reference {
     }
 
     fn statfs(&self) -> Response {
+        let (bytes, inodes) = if self.level >= 5 { self.reserved_for_others() } else { (0, 0) };
         Response::Statistics(Statistics {
             capacity_bytes: self.bytes_max,
-            used_bytes: self.used(),
+            used_bytes: self.used() + bytes,
             capacity_inodes: self.inodes_max,
-            used_inodes: self.files.len() as u64,
+            used_inodes: self.files.len() as u64 + inodes,
             block_bytes: 32768,
             name_bytes_max: 255,
         })

@@ -33,6 +33,16 @@ impl Reference {
         payer.map_or((shared, self.full), |payer| (left[&payer], false))
     }
 
+    /// The bytes and inodes of the reservations that never pay for the caller.
+    pub(crate) fn reserved_for_others(&self) -> (u64, u64) {
+        let (left, me) = (&self.reservations.left, Some(self.caller.0));
+        let others = left.iter().filter(|((top, client), _)| match client {
+            None => left.contains_key(&(*top, me)),
+            client => *client != me,
+        });
+        others.fold((0, 0), |sum, (_, left)| (sum.0 + left.0, sum.1 + left.1))
+    }
+
     fn payer(&self, operation: &Operation) -> Option<Payer> {
         let (Operation::Create { parent: ino, .. }
         | Operation::Mknod { parent: ino, .. }

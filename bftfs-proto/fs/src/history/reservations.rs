@@ -12,6 +12,7 @@ use bftfs_proto::types::ClientId;
 use bftfs_state::Tree;
 
 use super::{Balance, Reservation, kept_bytes, keys, retention};
+use crate::attributes::{Ino, Statistics};
 use crate::errno::Errno;
 use crate::layout::{self, Inode, Superblock};
 use crate::operation::{Operation, Outcome, Response};
@@ -90,8 +91,35 @@ impl Reader<'_> {
             let inode: Inode = layout::load(self.tree, &layout::inode_key(ino))?;
             self.retained_top(if inode.is_temporary() { inode.parent } else { ino })
         })?;
+        self.reservation_of(client, top)
+    }
+
+    fn reservation_of(&self, client: ClientId, top: Ino) -> Option<Reservation> {
         let of = |client| layout::load(self.tree, &keys::reservation(top, client));
         of(Some(client)).or_else(|| of(None))
+    }
+
+    /// Makes the statistics of the whole file system show the room that this client has.
+    pub(crate) fn show_room(&self, client: ClientId, shown: &mut Statistics) {
+        let top = self.rule.subtree.and_then(|ino| self.retained_top(ino));
+        let mut taken = [0; 3];
+        if let Some(Reservation { set, left, .. }) =
+            top.and_then(|top| self.reservation_of(client, top))
+        {
+            let is_usable = left.is_valid() && left.covers(0, 0);
+            let (set, left) = (set.credit(), if is_usable { left.credit() } else { [0; 3] });
+            [shown.capacity_bytes, shown.capacity_inodes, _] = set;
+            (shown.used_bytes, shown.used_inodes) = (0, 0);
+            taken = array::from_fn(|part| set[part].saturating_sub(left[part]));
+        } else {
+            for it in reservations(self.tree) {
+                if self.reservation_of(client, it.top).is_none_or(|own| own.client != it.client) {
+                    taken = array::from_fn(|part| taken[part] + it.left.credit()[part]);
+                }
+            }
+        }
+        shown.used_bytes += taken[0].min(shown.capacity_bytes.saturating_sub(shown.used_bytes));
+        shown.used_inodes += taken[1].min(shown.capacity_inodes.saturating_sub(shown.used_inodes));
     }
 }
 

@@ -69,6 +69,7 @@ fn balances_and_refusals_are_those_of_the_model() {
                 _ if step % 50 == 0 => (ADMIN, retain_with(0, false, HOUR)),
                 0..3 => (ADMIN, reserve(whose, parts)),
                 3 => (ADMIN, reserve(whose, None)),
+                4 | 5 => (whose.unwrap_or(ADMIN), Operation::Statfs),
                 _ => (whose.unwrap_or(PAYER), Changes::new(&mut rng, &host.tree, &[]).any()),
             };
             let found = host.by(client, operation.clone());
@@ -85,6 +86,37 @@ fn balances_and_refusals_are_those_of_the_model() {
         assert_eq!(check(&host.tree), []);
     }
     assert_eq!(refused, [PAYER, GUEST, ADMIN].into());
+}
+
+#[test]
+fn statfs_shows_a_confined_client_its_balance_from_level_5() {
+    let room = |host: &mut Host, client| {
+        let ordered = host.by(client, Operation::Statfs);
+        let before = std::mem::replace(&mut host.client, client);
+        assert_eq!(host.answer(&root(), Operation::Statfs), ordered);
+        host.client = before;
+        let Ok(Response::Statistics(it)) = ordered else { panic!("{ordered:?}") };
+        [it.capacity_bytes, it.capacity_bytes - it.used_bytes, it.capacity_inodes - it.used_inodes]
+    };
+    for level in [4, 5] {
+        let mut host = host_at(level);
+        let top = host.retain_with(false, HOUR);
+        let log = host.ino(create(top, "log", 0o666));
+        host.order_as(ADMIN, &confine(top));
+        let (whole, counted) = (room(&mut host, GUEST), bftfs_fs::statistics(&host.tree));
+        host.order_as(ADMIN, &reserve(GUEST, [5000, 7, 1 << 20]));
+        assert_eq!(bftfs_fs::statistics(&host.tree), counted);
+        if level == 4 {
+            assert_eq!([GUEST, PAYER].map(|it| room(&mut host, it)), [whole; 2]);
+            continue;
+        }
+        host.by(GUEST, append(log, 1000)).unwrap();
+        assert_eq!(room(&mut host, GUEST), [5000, 4000, 7]);
+        assert_eq!(room(&mut host, PAYER), [whole[0], whole[1] - 5000, whole[2] - 7]);
+        // Without memory it can store nothing.
+        host.order_as(ADMIN, &reserve(GUEST, [5000, 7, 0]));
+        assert_eq!(room(&mut host, GUEST), [5000, 0, 0]);
+    }
 }
 
 /// Fills or empties a bound, or changes the snapshots, holds or the other reservation.
