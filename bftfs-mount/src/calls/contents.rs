@@ -146,11 +146,11 @@ impl<C: Backend> Volume<C> {
     }
 
     /// A program writes at the offset that the kernel names. If the open file uses the page cache,
-    /// the pages have these bytes already.
-    pub(crate) fn follow_write(&self, handle: u64, offset: u64, data: &[u8]) {
+    /// the pages have these bytes already. Returns whether it does.
+    pub(crate) fn follow_write(&self, handle: u64, offset: u64, data: &[u8]) -> bool {
         let Some(file) = self.inner.handles.get(handle).ok().filter(|file| file.how.uses_pages)
         else {
-            return;
+            return false;
         };
         let files = self.mapped();
         files.fills_pages(file.ino);
@@ -159,6 +159,7 @@ impl<C: Backend> Volume<C> {
         if let Some((at, whole)) = pages::whole(offset, data) {
             files.hold_pages(file.ino, at, whole.len(), whole);
         }
+        true
     }
 
     /// Whether an open file must not be read from the page cache, because its locks were lost.

@@ -1,8 +1,9 @@
 //! Requests in the other direction: from the mount to the kernel.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, mpsc};
 use std::thread;
+use std::time::Duration;
 
 use fuser::{Errno, INodeNo, Notifier};
 use tracing::warn;
@@ -10,6 +11,9 @@ use tracing::warn;
 use super::last_pages::LastPages;
 use crate::mount_table::{self, Entry};
 use crate::sentinel::Sentinel;
+
+/// How long the reply to a failed write waits for the drop of its pages.
+const UNDO_PATIENCE: Duration = Duration::from_millis(100);
 
 /// The kernel, once the file system is mounted. Clones share everything.
 #[derive(Clone, Debug, Default)]
@@ -34,13 +38,23 @@ impl Kernel {
     /// blocks until the pages are written, and the calling thread has to serve those writes, so it
     /// runs on a thread of its own.
     pub(crate) fn write_back(&self, ino: INodeNo, next: impl FnOnce() + Send + 'static) {
+        self.drop_pages(ino, (0, 0), next);
+    }
+
+    /// The same for the pages of so many bytes from an offset on. A length of 0 means all.
+    pub(super) fn drop_pages(
+        &self,
+        ino: INodeNo,
+        (offset, length): (i64, i64),
+        next: impl FnOnce() + Send + 'static,
+    ) {
         let kernel = self.clone();
         let written = thread::Builder::new().name("write-back".to_owned()).spawn(move || {
             if let Some(sentinel) = kernel.sentinel.get() {
                 sentinel.post();
             }
             if let Some((_, notifier)) = kernel.mount.get()
-                && let Err(error) = notifier.inval_inode(ino, 0, 0)
+                && let Err(error) = notifier.inval_inode(ino, offset, length)
             {
                 warn!("inode {ino:?}: cannot write back pages that a mapping changed: {error}");
             }
@@ -49,6 +63,24 @@ impl Kernel {
         if let Err(error) = written {
             warn!("cannot start a thread to write back pages that a mapping changed: {error}");
         }
+    }
+
+    /// Drops the pages into which the kernel has copied a failed write, then calls `reply`. If the
+    /// kernel had not read the last of them, it keeps that locked until the reply. Nobody can see
+    /// such a page, but the drop waits for it, so the reply must not wait for ever.
+    pub(super) fn undo(
+        &self,
+        ino: INodeNo,
+        bytes: (i64, i64),
+        reply: impl FnOnce() + Send + 'static,
+    ) {
+        let (dropping, dropped) = mpsc::channel::<()>();
+        self.drop_pages(ino, bytes, move || drop(dropping));
+        // Without a thread, the reply is dropped, which gives EIO.
+        let _started = thread::Builder::new().name("undo".to_owned()).spawn(move || {
+            let _is_done = dropped.recv_timeout(UNDO_PATIENCE);
+            reply();
+        });
     }
 
     /// Has the kernel drop the attributes of a file, and ignore those of replies that are under

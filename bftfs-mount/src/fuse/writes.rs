@@ -27,7 +27,7 @@ impl<C: Backend> Fuse<C> {
         reply: ReplyWrite,
     ) {
         let to = convert::write_to(offset, flags, write_flags);
-        let mut started = None;
+        let (mut started, mut is_in_pages) = (None, false);
         if matches!(to, WriteTo::Mapping(_)) {
             let extent = Extent { ino: Ino(ino.0), handle, offset, data: data.to_vec() };
             let Some(ticket) = self.kernel.last_pages.write_starts(extent) else {
@@ -35,16 +35,21 @@ impl<C: Backend> Fuse<C> {
             };
             started = Some((self.kernel.last_pages.clone(), ticket));
         } else {
-            self.volume.follow_write(handle, offset, data);
+            is_in_pages = self.volume.follow_write(handle, offset, data);
         }
-        let (volume, who) = (self.volume.clone(), process(request));
+        let (volume, kernel, who) = (self.volume.clone(), self.kernel.clone(), process(request));
+        let bytes = (offset.cast_signed(), (data.len() as u64).cast_signed());
         let call = self.call(request, Kind::Write, move |result: Result<Written, _>| {
             if let Some((last_pages, ticket)) = started {
                 // After a loss, such a write does not tell that it has failed.
                 let is_written = || result.is_ok() && volume.connection().losses(Ino(ino.0)) == 0;
                 last_pages.write_ends(ticket, is_written);
             }
-            match result {
+            let stored = result.as_ref().map_or(0, |written| i64::from(written.count));
+            let is_forbidden = result.as_ref().is_err_and(|errno| {
+                [Errno::EPERM, Errno::EROFS].iter().any(|it| it.code() == errno.code())
+            });
+            let answer = move || match result {
                 Ok(Written { count, .. }) => {
                     let end = offset + u64::from(count);
                     volume.follow_kernel(ino.0, |pages| pages.written(end));
@@ -55,6 +60,14 @@ impl<C: Backend> Fuse<C> {
                     volume.write_failed(handle, who);
                     reply.error(errno);
                 }
+            };
+            if is_in_pages && stored < bytes.1 {
+                return kernel.undo(ino, bytes, answer);
+            }
+            answer();
+            // After other errors, the next write-back of these pages tries their bytes again.
+            if is_forbidden && matches!(to, WriteTo::Mapping(_)) {
+                kernel.drop_pages(ino, bytes, || ());
             }
         });
         let call = self.writing(ino, to, data, call);

@@ -1,12 +1,16 @@
 //! Files that use the page cache (`-o page_cache`), beside a second mount.
 
+use std::cell::RefCell;
 use std::fs::{self, File, FileTimes};
 use std::io::{Seek as _, SeekFrom, Write as _};
 use std::os::unix::fs::FileExt as _;
 
+use bftfs_fs::Operation as O;
 use bftfs_mount::session::Mode;
 use bftfs_mount::stats::Kind;
+use rustix::fs::{FallocateFlags, fallocate};
 
+use crate::kernel::eventually;
 use crate::locker::Locker;
 use crate::mounted::{Mounted, has_fuse};
 use crate::setting::Setting;
@@ -68,4 +72,35 @@ fn a_mapping_writes_only_what_it_changed_after_a_write_through_its_pages() {
 
     writer(&here).write_all(b"d").expect("write");
     assert_eq!(program.ask("peek 0"), "ok d", "and shows a write");
+}
+
+#[test]
+fn no_reader_sees_a_change_that_has_failed() {
+    let Some(double) = has_fuse().then(|| Setting::Uncached.double()) else { return };
+    let here = Mounted::with_option(&double, Mode::Relatime, "page_cache");
+    fs::write(here.at("f"), [b'.'; 10_000]).expect("write");
+    let program = RefCell::new(Locker::with(&here.at("f")));
+    let file = File::options().read(true).write(true).open(here.at("f")).expect("open");
+    assert_eq!(program.borrow_mut().ask("map 3 10000"), "ok");
+    let changes: [&dyn Fn() -> bool; 5] = [
+        &|| file.write_at(b"no", 0).is_ok(),
+        &|| file.write_at(&[b'n'; 9000], 0).is_ok(),
+        &|| file.set_len(0).is_ok(),
+        &|| fallocate(&file, FallocateFlags::ZERO_RANGE, 0, 9000).is_ok(),
+        // The kernel has not read this page, and keeps it locked during the write.
+        &|| file.write_at(b"no", 20_000).is_ok(),
+    ];
+    let is_intact =
+        || ["peek 0", "peek 8999"].map(|order| program.borrow_mut().ask(order)) == ["ok ."; 2];
+    for (index, change) in changes.into_iter().enumerate() {
+        assert!(is_intact());
+        let replicas = double.clone();
+        let is_change =
+            |it: &_| matches!(it, O::Write { .. } | O::Setattr { .. } | O::Allocate { .. });
+        double.before(is_change, move || replicas.set_dead(true));
+        assert!(!change(), "{index}");
+        double.set_dead(false);
+        eventually("the mapping shows what is stored", is_intact);
+        assert!(contents(&file) == [b'.'; 10_000], "{index}");
+    }
 }

@@ -1,12 +1,15 @@
 //! Retained directories as programs see them.
 
+use std::time::Duration;
+
 use anyhow::ensure;
-use bftfs_dev::MountMode;
+use bftfs_dev::{MountMode, wait_until};
 use rustix::fs::getxattr;
 use rustix::io::Errno;
 
 use crate::admin::admin;
 use crate::lab::{Lab, with_cluster};
+use crate::locker::Locker;
 use crate::tools::bash;
 
 const FILL: &str = r#"
@@ -68,6 +71,22 @@ const HELD: &str = r#"
     [[ ! -e a/cases/bad && ! -e b/cases/bad ]]
     cp -a a/cases/17 a/copy
 "#;
+
+#[test]
+fn a_mapping_shows_the_stored_bytes_again_after_a_hold_has_refused_its_change() {
+    with_cluster(1, |lab| {
+        let mount = lab.mount_with("a", MountMode::Relatime, &["-opage_cache"])?;
+        admin(lab, &["retain", "cases", "--for", "1h", "--grace", "1h"])?;
+        let path = mount.point().join("cases/f");
+        std::fs::write(&path, "....")?;
+        let mut program = Locker::with(&path);
+        ensure!(program.ask("map 3 4") == "ok");
+        admin(lab, &["hold", "cases/f"])?;
+        ensure!(["poke 0 X", "msync"].map(|order| program.ask(order)) == ["ok", "error 1"]);
+        ensure!(wait_until(Duration::from_secs(60), || program.ask("peek 0") == "ok ."));
+        Ok(())
+    });
+}
 
 fn retention(lab: &Lab, path: &str) -> Result<String, Errno> {
     let mut value = [0; 256];
