@@ -45,13 +45,19 @@ fn search(mounted: &Mounted) -> Result<[PathBuf; 3], &'static str> {
     if mounted.uid != rustix::process::geteuid().as_raw() {
         return Err("it is another user's");
     }
+    process(mounted).map(|(_, files)| files)
+}
+
+/// The directory in /proc of the process of a mount, and what that has published.
+pub(crate) fn process(mounted: &Mounted) -> Result<(PathBuf, [PathBuf; 3]), &'static str> {
     let link = PathBuf::from(format!("/memfd:{} (deleted)", name(mounted)));
     let list = |dir: PathBuf| fs::read_dir(dir).into_iter().flatten().flatten();
     list("/proc".into())
         .filter(|process| process.metadata().is_ok_and(|it| it.uid() == mounted.uid))
         .flat_map(|process| list(process.path().join("fd")))
         .filter(|open| open.path().read_link().is_ok_and(|target| target == link))
-        .find_map(|open| read(&open.path(), mounted.uid))
+        .map(|open| open.path())
+        .find_map(|open| Some((open.ancestors().nth(2)?.to_owned(), read(&open, mounted.uid)?)))
         .ok_or("its process has ended, is hidden, or is of release 0.3.0 or earlier")
 }
 

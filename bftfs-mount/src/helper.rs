@@ -1,6 +1,8 @@
 //! `mount.bftfs`, the program that mount(8) runs for `mount -t bftfs` and for lines of /etc/fstab.
 //! It is this program under another name: here its arguments are translated.
 
+mod remount;
+
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
@@ -8,6 +10,7 @@ use clap::error::ErrorKind;
 use clap::{CommandFactory as _, Parser};
 use rustix::mount::MountFlags;
 
+pub use self::remount::remount;
 use crate::cli;
 use crate::options::{MountOptions, OptionsError};
 
@@ -23,14 +26,14 @@ const REMOTE: &str = "bftfs:";
 pub enum Task {
     /// What `bftfs-mount` does with these arguments.
     Mount(Vec<OsString>),
-    /// To give the mount on this directory these flags.
+    /// To give the mount on this directory these flags, with [`remount`].
     Remount(PathBuf, MountFlags),
     /// Nothing.
     Nothing,
 }
 
 /// Mounts a bftfs cluster; run by mount(8).
-#[derive(Parser)]
+#[derive(Clone, Parser)]
 #[command(name = NAME, version = bftfs_net::VERSION)]
 struct HelperCli {
     /// The directory with cluster.toml, client.crt and client.key, as `bftfs-certs` made it, or the
@@ -76,12 +79,16 @@ pub fn translate(arguments: Vec<OsString>) -> Result<Task, clap::Error> {
         return Ok(Task::Nothing);
     }
     if helper.options.iter().any(|option| option == "remount") {
-        // mount(8) adds those of /etc/fstab or of the kernel, which cannot change.
-        let known = helper.options.iter().map(String::as_str).filter(|option| is_known(option));
-        let options = MountOptions::parse(known).map_err(|error| wrong(&error.to_string()))?;
-        return Ok(Task::Remount(helper.mountpoint, options.restrictions()));
+        let flags = restrictions(helper.options.iter().map(String::as_str));
+        return Ok(Task::Remount(helper.mountpoint, flags));
     }
     Ok(Task::Mount(helper.into_arguments()))
+}
+
+/// The flags that the valid ones of these options give.
+fn restrictions<'a>(options: impl Iterator<Item = &'a str>) -> MountFlags {
+    let valid = options.filter(|option| MountOptions::parse([*option]).is_ok());
+    MountOptions::parse(valid).unwrap_or_default().restrictions()
 }
 
 fn is_known(option: &str) -> bool {

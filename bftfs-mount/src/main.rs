@@ -3,12 +3,11 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use anyhow::anyhow;
 use bftfs_mount::cli::parse_arguments;
 use bftfs_mount::helper::Task;
 use bftfs_mount::sync::{self, SyncCli};
 use bftfs_mount::umount::{self, UmountCli};
-use bftfs_mount::{check, daemon, helper, mountpoint, run, sentinel};
+use bftfs_mount::{check, daemon, helper, run, sentinel};
 use clap::Parser;
 
 fn main() -> ExitCode {
@@ -28,8 +27,9 @@ fn mount() -> ExitCode {
     let arguments = match helper::translate(std::env::args_os().collect()) {
         Ok(Task::Mount(arguments)) => arguments,
         Ok(Task::Remount(point, flags)) => {
-            let Err(error) = mountpoint::remount(&point, flags) else { return ExitCode::SUCCESS };
-            complain(&anyhow!("cannot remount {}: {error}", point.display()));
+            let done = helper::remount(std::env::args_os().collect(), flags);
+            let Err(error) = done else { return ExitCode::SUCCESS };
+            complain(&error.context(format!("cannot remount {}", point.display())));
             return ExitCode::from(run::EXIT_MOUNT);
         }
         Ok(Task::Nothing) => return ExitCode::SUCCESS,

@@ -29,6 +29,8 @@ pub(crate) struct Entry {
     /// The directory of the file system that it shows.
     pub(crate) root: PathBuf,
     pub(crate) point: PathBuf,
+    /// Its own options, such as `ro` and `noexec`.
+    pub(crate) flags: Vec<u8>,
     /// The type of the file system, and its options.
     pub(crate) kind: Vec<u8>,
     pub(crate) options: Vec<u8>,
@@ -64,9 +66,10 @@ fn entry(line: &[u8]) -> Option<Entry> {
     let mut text = || str::from_utf8(fields.next()?).ok();
     let (id, parent, device) = (text()?.parse().ok()?, text()?.parse().ok()?, text()?.to_owned());
     let (root, point) = (unescape(fields.next()?), unescape(fields.next()?));
+    let flags = fields.next()?.to_vec();
     let mut rest = fields.skip_while(|field| *field != b"-");
     let (kind, options) = (rest.nth(1)?.to_vec(), rest.nth(1)?.to_vec());
-    Some(Entry { id, parent, device, root, point, kind, options })
+    Some(Entry { id, parent, device, root, point, flags, kind, options })
 }
 
 fn fuse(entry: Entry) -> Option<Mounted> {

@@ -99,7 +99,7 @@ pub(crate) struct FurtherOptions {
     pub(crate) async_append: bool,
     pub(crate) compress: bool,
     pub(crate) log_errors: Option<LogErrors>,
-    snapdir: Option<String>,
+    pub(crate) snapdir: Option<String>,
     /// The name of the snapshot to mount.
     pub(crate) snapshot: Option<String>,
     /// The path of a restored cluster's file.

@@ -27,7 +27,7 @@ const LOST: i32 = 74;
 const INSTALL: &str = r#"
     findmnt -nlo TARGET -t fuse.bftfs | grep -vx /mnt/bftfs | xargs -rd '\n' umount -cil || true
     mkdir /mnt/own /mnt/m; mount -t tmpfs tmpfs /mnt/own; cd /mnt/own; mkdir -p sbin/fs.d dev
-    for name in mount.bftfs umount.fuse.bftfs fs.d/umount.fuse bftfs-sync; do
+    for name in mount.bftfs mount.fuse.bftfs umount.fuse.bftfs fs.d/umount.fuse bftfs-sync; do
         ln -s "$(command -v bftfs-mount)" sbin/$name
     done
     ln -s "$SOCKET" dev/log
@@ -241,6 +241,37 @@ fn a_mount_that_gives_up_saves_its_changes_and_fails() {
         ends_with(LOST, mount)?;
         alice.run("grep -x text /mnt/saved/*/files/f").map(drop)
     });
+}
+
+const REMOUNTS: &str = r#"
+    set -x; cd /mnt/own
+    line() { echo "bftfs:/etc/bftfs /mnt/m bftfs _netdev,nofail,$1 0 0" >fstab; }
+    again() { mount -T fstab -o "remount$1" /mnt/m 2>said || { cat said >&2; false; }; }
+    refused() { if again "$1"; then false; else grep -- "$2" said; fi; }
+    has() { findmnt -no VFS-OPTIONS /mnt/m | grep -w "$1"; }
+    own=sync,timeout=50,allow_other,strictatime,log=/mnt/own/log
+    line $own; mount -T fstab /mnt/m
+    again; again ,ro; has ro; again ,noexec; has rw; has noexec
+    # As systemd reloads it.
+    mount bftfs:/etc/bftfs /mnt/m -t bftfs -o remount,$own,timeout=50s
+    for new in async timeout=5 uidmap=0:0:9 snapshot=s compress key=/k commit=soon unknown; do
+        case $new in async) word=sync;; *) word=${new%=*};; esac
+        line $own,$new; refused ,noexec $word; if has noexec; then false; fi
+        [ $word = snapshot ] || has rw
+        refused ,ro 'read-only now'; has ro
+        line $own; again
+    done
+    line timeout=50,allow_other,strictatime,log=/mnt/own/log; refused '' 'setting of sync\.'
+    # Without a line, mount(8) passes the options that the kernel shows.
+    : >fstab
+    again ,ro; has ro; again ,rw,sync; has rw
+    refused ,compress compress; refused ,timeout=5 timeout
+    umount /mnt/m
+"#;
+
+#[test]
+fn a_remount_refuses_what_it_cannot_change_but_always_makes_read_only() {
+    with_alice(|alice| alice.run(REMOUNTS).map(drop));
 }
 
 #[test]

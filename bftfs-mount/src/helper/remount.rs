@@ -1,0 +1,123 @@
+//! `mount -o remount`: changes what the kernel enforces, and refuses to change anything else.
+//!
+//! The options of the running mount are read from the command line of its process. So that need not
+//! answer, and may be of an earlier release.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::absolute;
+
+use anyhow::{Context as _, Result, ensure};
+use clap::{FromArgMatches as _, Parser as _};
+use rustix::mount::MountFlags;
+
+use super::{HelperCli, is_known, restrictions};
+use crate::cli::{self, Cli};
+use crate::mount_table::{self, Mounted};
+use crate::options::{FurtherOptions, MountOptions};
+use crate::session::Mode;
+use crate::{files_in_use, mountpoint};
+
+/// Gives a mount these flags, unless other options among the `arguments` of mount(8) differ from
+/// its own.
+///
+/// # Errors
+/// If they differ or are wrong, only `ro` has taken effect. Or the error of the system.
+pub fn remount(arguments: Vec<OsString>, flags: MountFlags) -> Result<()> {
+    let helper = HelperCli::try_parse_from(arguments)?;
+    let mounted = mount_table::resolve(&helper.mountpoint)?;
+    let entry = mount_table::entries()?.into_iter().rfind(|it| it.point == mounted.point);
+    let shown = entry.map(|it| [it.flags, it.options].join(&b',')).unwrap_or_default();
+    let shown = format!("dev,suid,{}", String::from_utf8_lossy(&shown));
+    let Err(error) = compare(helper, &mounted, &shown, flags) else {
+        return Ok(mountpoint::remount(&mounted.point, flags)?);
+    };
+    if !flags.contains(MountFlags::RDONLY) {
+        return Err(error);
+    }
+    mountpoint::remount(&mounted.point, restrictions(shown.split(',')) | MountFlags::RDONLY)?;
+    Err(error.context("it is read-only now, but nothing else has changed"))
+}
+
+fn compare(mut helper: HelperCli, mounted: &Mounted, shown: &str, flags: MountFlags) -> Result<()> {
+    // Without its process, only what the kernel shows is known of a mount.
+    let options = shown.split(',').filter(|it| is_known(it)).map(String::from).collect();
+    let mut running = HelperCli { options, ..helper.clone() }.into_arguments();
+    let (mut files, mut doubt) = (Vec::new(), String::new());
+    match files_in_use::process(mounted) {
+        Ok((process, paths)) => {
+            let line = std::fs::read(process.join("cmdline")).context("its process has ended")?;
+            let words = line.strip_suffix(&[0]).unwrap_or(&line).split(|byte| *byte == 0);
+            running = words.map(|word| OsStr::from_bytes(word).into()).collect();
+            let named = ["cluster", "cert", "key"].into_iter().zip(paths);
+            files.extend(named.map(|(name, path)| format!("{name}={}", path.display())));
+            running.retain(|word| word != "--");
+            running.extend(files.iter().map(|file| format!("--{file}").into()));
+        }
+        Err(why) => doubt = format!(" (or may have it already: {why})"),
+    }
+    let old = parse(&running)?;
+    let (mode, options, further) = old.settle_all()?;
+    // The name may come from the source, and the two others act only at the start.
+    let mut kept = vec![format!("fsname={}", options.fsname)];
+    kept.extend(further.restored.map(|file| format!("restored={file}")));
+    kept.extend(further.fingerprint.map(|digits| format!("fingerprint={digits}")));
+    // Without a line in /etc/fstab, mount(8) passes those of the kernel, which are only some.
+    let is_partial = helper.options.iter().any(|option| option.starts_with("user_id="));
+    helper.options.retain(|option| match option.split('=').next() {
+        Some("remount" | "user_id" | "group_id" | "seclabel") => false,
+        Some("relatime") => !(is_partial && mode == Mode::Strict),
+        _ => true,
+    });
+    helper.options.splice(..0, kept.into_iter().chain(files.into_iter().filter(|_| is_partial)));
+    let mut wanted = helper.into_arguments();
+    if is_partial {
+        // Its name, `--daemon` and the mount point are those of the running mount.
+        wanted = [&running[..], &wanted[2..wanted.len() - 1]].concat();
+    }
+    let (old, new) = (settings(old)?, settings(parse(&wanted)?)?);
+    let mut changed: Vec<_> = old.keys().copied().filter(|name| old[name] != new[name]).collect();
+    let unfreezes = further.snapshot.is_some() && !flags.contains(MountFlags::RDONLY);
+    changed.extend(unfreezes.then_some("rw"));
+    ensure!(
+        changed.is_empty(),
+        "the running mount cannot take another setting of {}{doubt}. Unmount, and mount again",
+        changed.join(", ")
+    );
+    Ok(())
+}
+
+fn parse(arguments: &[OsString]) -> Result<Cli> {
+    let matches = cli::command().args_override_self(true).try_get_matches_from(arguments)?;
+    Ok(Cli::from_arg_matches(&matches)?)
+}
+
+/// The names and values of the fields before the semicolon. A new field has to be put on one side.
+macro_rules! fields {
+    ($kind:ident = $value:expr, $($fixed:ident)*; $($other:ident)*) => {{
+        let $kind { $($fixed,)* $($other: _,)* } = $value;
+        [$((stringify!($fixed), format!("{:?}", $fixed))),*]
+    }};
+}
+
+/// What a remount cannot change.
+fn settings(mut cli: Cli) -> Result<BTreeMap<&'static str, String>> {
+    let (mode, mut options, further) = cli.settle_all()?;
+    options.cache.get_or_insert_default();
+    for file in [&mut cli.cluster, &mut cli.cert, &mut cli.key] {
+        *file = absolute(&file)?;
+    }
+    let mut all = BTreeMap::from([("atime", mode.to_string())]);
+    for map in ["uidmap", "gidmap"] {
+        let ranges: BTreeSet<_> = cli.options.iter().filter(|it| it.starts_with(map)).collect();
+        all.insert(map, format!("{ranges:?}"));
+    }
+    all.extend(fields!(Cli = cli, cluster cert key own_bytes cache_bytes timeout connect_timeout
+        renewal stats_socket http rescue_dir log; mode options daemon check background mountpoint));
+    all.extend(fields!(MountOptions = options, allow_other default_permissions diratime page_cache
+        cache sync commit fsname subtype; read_only dev suid exec symfollow rdirplus mode));
+    all.extend(fields!(FurtherOptions = further, actimeo async_append compress log_errors snapdir
+        snapshot restored fingerprint;));
+    Ok(all)
+}
