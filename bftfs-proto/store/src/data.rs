@@ -150,8 +150,13 @@ pub fn open(site: &Site, identity: &Owner, options: &DataOptions) -> Result<Open
     require_identity(disk, identity)?;
     let lock = disk.lock()?;
     disk.device().keep_out_others(path)?;
-    let seal = IdentityFile::read(disk, identity)?.seal();
+    let mut seal = IdentityFile::read(disk, identity)?.seal();
     require_secret(disk, Some(&seal))?;
+    // A copy of `identity` that was put back may be older than the encryption.
+    if !seal.encrypts && has_encrypted_objects(disk) {
+        IdentityFile::raise(disk, identity, ENCRYPTING_FORMAT)?;
+        seal.encrypts = true;
+    }
     let mark = DurableMark::read(disk, &seal, options.durability)?;
     let journal = disk.sub("journal").with(options.durability);
     let mut found = journal::read(&journal, &seal, mark.group())?;
@@ -277,6 +282,11 @@ fn require_identity(disk: &Disk, expected: &Owner) -> Result<(), DataError> {
     Err(DataError::Missing { path: disk.dir().to_owned(), expected: *expected })
 }
 
+fn has_encrypted_objects(disk: &Disk) -> bool {
+    let names = ObjectNames::read(&disk.sub("store")).unwrap_or_default();
+    names.listed.iter().chain(&names.loose).any(|name| name.is_encrypted)
+}
+
 /// Refuses a store with encrypted objects if there is no secret, or if both superblocks name the
 /// same other one. Damage to them does not look like that.
 fn require_secret(disk: &Disk, seal: Option<&Seal>) -> Result<(), DataError> {
@@ -284,8 +294,7 @@ fn require_secret(disk: &Disk, seal: Option<&Seal>) -> Result<(), DataError> {
     let [first, second] = SLOTS.map(|slot| Blob::unverified_tag(&store, slot).ok());
     let other = first.filter(|tag| Some(*tag) == second && *tag != Seal::OPEN.tag);
     let is_wrong = seal.is_none_or(|seal| other.is_some_and(|tag| tag != seal.tag));
-    let encrypts = |names: ObjectNames| names.listed.iter().any(|name| name.is_encrypted);
-    if is_wrong && ObjectNames::read(&store).is_ok_and(encrypts) {
+    if is_wrong && has_encrypted_objects(disk) {
         return Err(DataError::Secret(disk.path("identity")));
     }
     Ok(())

@@ -42,6 +42,18 @@ fn used() -> TempDir {
     dir
 }
 
+#[test]
+fn an_older_copy_of_the_identity_does_not_end_encryption() {
+    for is_encrypted in [false, true] {
+        let (dir, name) = (new(), crate::layout::object::ObjectName::new(1, 2, b"", is_encrypted));
+        fs::create_dir_all(dir.path().join("store/cold")).unwrap();
+        fs::write(dir.path().join("store/cold").join(name.file("loose")), "").unwrap();
+        open_it(&dir).unwrap();
+        let identity = IdentityFile::read(&site(dir.path()).disk, &IDENTITY).unwrap();
+        assert_eq!(identity.seal().encrypts, is_encrypted);
+    }
+}
+
 fn patch(path: &Path, at: usize, byte: u8) {
     let mut bytes = fs::read(path).unwrap();
     bytes[at] = byte;
