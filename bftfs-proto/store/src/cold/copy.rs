@@ -30,19 +30,25 @@ pub fn copy_pack(
         )));
     }
     let (key, stride, mut lost) = (seal.master_key(), STRIDE as u64, 0);
-    for window in (0..name.len.div_ceil(WINDOW)).map(|n| name.window(n * WINDOW, WINDOW)) {
+    let (mut start, mut size) = (0, WINDOW);
+    while start < name.len {
+        let window = start..name.len.min(start + size);
         let stored = name.stored_range(window.clone());
         let plain = match bucket.get(object, stored.clone()) {
-            Err(BucketError::Lost(_)) if window.start > 0 => {
-                return Ok(lost + (name.len - window.start).div_ceil(stride));
+            // The object is cut off somewhere in this window.
+            Err(BucketError::Lost(_)) if size > stride => {
+                size = stride;
+                continue;
             }
+            Err(BucketError::Lost(_)) if start > 0 => break,
             got => name.decode(tag, &key, stored.start, got.map_err(io::Error::other)?),
         };
+        start = window.end;
         for at in window.step_by(STRIDE) {
             let block = plain.get(at..name.len.min(at + stride));
             lost += u64::from(block.is_none());
             out.write_all(&block.unwrap_or_else(|| vec![0xff; STRIDE].into()))?;
         }
     }
-    Ok(lost)
+    Ok(lost + (name.len - start).div_ceil(stride))
 }

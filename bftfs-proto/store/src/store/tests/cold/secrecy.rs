@@ -5,6 +5,8 @@ use crate::encryption::STORED_UNIT_BYTES;
 use crate::layout::object::STRIDE;
 use crate::{ColdEncryption, ENCRYPTING_FORMAT, copy_pack};
 
+type Change<'a> = &'a dyn Fn(&mut Vec<u8>);
+
 impl ColdRig {
     /// The number of objects, and of those in which contents or a digest can be read.
     fn readable(&self) -> (usize, usize) {
@@ -98,10 +100,9 @@ fn a_bad_unit_costs_its_block_alone_also_if_that_has_zeros() {
     const BLOCK: usize = 8 * STORED_UNIT_BYTES;
     let flip = |at: usize| move |bytes: &mut Vec<u8>| bytes[at] ^= 1;
     let swap = |bytes: &mut Vec<u8>| {
-        bytes[STORED_UNIT_BYTES..][..2 * STORED_UNIT_BYTES].rotate_left(STORED_UNIT_BYTES)
+        bytes[STORED_UNIT_BYTES..][..2 * STORED_UNIT_BYTES].rotate_left(STORED_UNIT_BYTES);
     };
-    let changes: [&dyn Fn(&mut Vec<u8>); 4] =
-        [&flip(0), &flip(BLOCK - 1), &flip(BLOCK + 20), &swap];
+    let changes: [Change<'_>; 4] = [&flip(0), &flip(BLOCK - 1), &flip(BLOCK + 20), &swap];
     for change in changes {
         let dir = record::memory();
         let (rig, _) = cold_rig(dir.path(), true);
@@ -255,5 +256,8 @@ fn a_pack_is_copied_out_with_its_secret_and_with_no_other() {
                 lost == 1 && out[..STRIDE] == [0xff; STRIDE] && out[STRIDE..] == pack[STRIDE..]
             );
         }
+        rig.change_first_object(|bytes| bytes.truncate(bytes.len() - 29));
+        let (lost, out) = copy(&object, seal).unwrap();
+        assert!(lost == 1 + u64::from(encrypts) && out[STRIDE..] == pack[STRIDE..2 * STRIDE]);
     }
 }
