@@ -242,7 +242,7 @@ fn make(options: &Backup, to: &Path) -> anyhow::Result<()> {
     let socket = options.socket.clone().unwrap_or_else(|| options.data.join("status.sock"));
     let replica = (options.data.as_path(), socket.as_path());
     let series = Series::load(to)?;
-    let kept = series.key.as_ref().and(series.place.directory());
+    let kept = series.place.directory().filter(|_| series.key.is_some());
     if let Some(dir) = kept.and_then(|dir| dir.canonicalize().ok()) {
         let (is_inside, to) = (to.canonicalize()?.starts_with(dir), to.display());
         ensure!(!is_inside, "{to} has the key, and lies among the backups: keep it elsewhere");

@@ -102,7 +102,7 @@ impl PackFiles {
             faults.extend(outcome.with_context(unusable).err().map(|why| (name.clone(), why)));
         }
         if found.is_none() && folder.key().is_some() {
-            found = List::join(folder, &self.names);
+            found = List::join(folder, &self.names, &format!("{}{LIST}", self.hash));
         }
         (found, faults)
     }

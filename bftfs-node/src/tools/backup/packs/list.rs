@@ -88,16 +88,23 @@ impl List {
         Ok(list)
     }
 
-    /// Takes each part of an encrypted list from a file in which its units open. All files of a
-    /// pack end with the list.
-    pub(super) fn join(folder: &Folder, files: &[String]) -> Option<Self> {
-        let read = |back: usize, len: usize| {
-            let at = |file| folder.size(file).ok()?.checked_sub(back as u64);
-            files.iter().find_map(|file| folder.read(file, at(file)?, len).ok())
+    /// Takes each part of an encrypted list from a file in which its units open. The list is all of
+    /// the file `alone`, and ends the others unless they were cut.
+    pub(super) fn join(folder: &Folder, files: &[String], alone: &str) -> Option<Self> {
+        let end = |file: &String| {
+            let size = folder.size(file).ok()?;
+            Some((size, folder.read(file, size.checked_sub(4)?, 4).ok()?.get_u32_le() as usize))
         };
-        let count = Some(read(4, 4)?.get_u32_le() as usize).filter(|it| *it <= BLOCKS_MAX)?;
-        let parts = (1..=count * LISTED + 4).rev().step_by(JOINED_BYTES);
-        let parts = parts.map(|back| read(back, back.min(JOINED_BYTES)));
+        let count = files.iter().find_map(end).map(|(_, it)| it).filter(|it| *it <= BLOCKS_MAX)?;
+        let len = count * LISTED + 4;
+        let start =
+            |file| if file == alone { Some(0) } else { end(file)?.0.checked_sub(len as u64) };
+        let starts = Vec::from_iter(files.iter().filter_map(|file| Some((file, start(file)?))));
+        let parts = (0..len).step_by(JOINED_BYTES).map(|at| {
+            let read =
+                |file, start| folder.read(file, start + at as u64, JOINED_BYTES.min(len - at));
+            starts.iter().find_map(|(file, start)| read(file, start).ok())
+        });
         Self::parse(parts.collect::<Option<Vec<_>>>()?.concat().into()).ok()
     }
 

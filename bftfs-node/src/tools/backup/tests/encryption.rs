@@ -136,12 +136,21 @@ fn swapped_files_and_units_are_damage_that_a_recheck_repairs() {
 
 #[test]
 fn two_lists_that_are_damaged_in_different_places_cost_no_block() {
+    damage_both_lists(|list| flip(list, 100));
+    // By one entry.
+    damage_both_lists(|list| {
+        let bytes = fs::read(list).unwrap();
+        fs::write(list, &bytes[..bytes.len() - 36]).unwrap();
+    });
+}
+
+fn damage_both_lists(damage: impl Fn(&Path)) {
     let mut world = encrypted();
-    (0..400).for_each(|block| world.write(block, 1000));
+    (0..600).for_each(|block| world.write(block, 1000));
     world.back_up();
     let list = world.encrypted_files("list").remove(0);
-    flip(&list, 100);
-    flip_end(&list.with_extension("pack"), 5000);
+    damage(&list);
+    flip_end(&list.with_extension("pack"), 12_000);
     let found = world.verify(&world.backups());
     assert!(found.damages.len() == 2 && found.backups[0].error.is_none(), "{found:?}");
     prune(&world.open(&world.backups()), &Policy::default()).unwrap();

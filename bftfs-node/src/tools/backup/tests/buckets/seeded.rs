@@ -138,9 +138,8 @@ impl Run {
     fn unharmed(&self, name: &str, bytes: &[u8], broken: &Range<u64>) -> Vec<Vec<u8>> {
         let [start, end] = [broken.start, broken.end].map(|at| usize::try_from(at).unwrap());
         let Some(key) = &self.bucket.key else {
-            return bytes.get(..start).map_or(vec![bytes.to_vec()], |head| {
-                vec![head.to_vec(), bytes.get(end..).unwrap_or_default().to_vec()]
-            });
+            let parts = [bytes.get(..start).unwrap_or(bytes), bytes.get(end..).unwrap_or_default()];
+            return parts.map(<[u8]>::to_vec).into();
         };
         let key = key.master.derive("object", name.split_once('/').unwrap().1.as_bytes());
         let key = LessSafeKey::new(UnboundKey::new(&AES_256_GCM, &key).unwrap());
