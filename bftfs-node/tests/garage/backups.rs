@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::os::unix::process::ExitStatusExt as _;
+use std::path::Path;
 
 use bftfs_certs::renew_id;
 use bftfs_dev::{DevCluster, UpOptions};
@@ -58,6 +59,37 @@ fn encrypted_backups_work_alike_and_have_no_name_or_contents() {
     assert_eq!(use_backups(true), 0);
 }
 
+fn count_marks(settings: &Path, below: &str) -> usize {
+    let objects = S3Objects::open(&BackupSettings::load(settings).unwrap()).unwrap();
+    let mut marks = 0;
+    for folder in ["backups", "packs"].map(|name| format!("{below}{name}")) {
+        let listing = objects.list(&folder, None).unwrap();
+        assert!(listing.next.is_none() && listing.objects.len() >= 4, "{listing:?}");
+        for (name, (len, ..)) in listing.objects {
+            let bytes = objects.get(&format!("{folder}/{name}"), 0..len).unwrap();
+            marks += usize::from(bytes.windows(MARK.len()).any(|it| it == MARK));
+        }
+    }
+    marks
+}
+
+/// `line` has the right key.
+fn refuses_other_keys(site: &Site, settings: &Path, line: &str) {
+    let text = fs::read_to_string(settings).unwrap();
+    let other = String::from_utf8(site.node("backup new-key").output().unwrap().stdout).unwrap();
+    let sent = site.proxy.written_bytes();
+    for wrong in ["", &other, "\nencrypt = true", "\nencryption_key = ''"] {
+        fs::write(site.dir.path().join("wrong.toml"), text.replace(line, wrong)).unwrap();
+        let verify = "backup verify --signed-by old.toml";
+        for (command, code) in [(BACKUP, 1), ("backup prune --keep 1", 1), (verify, 2)] {
+            let output = site.node(&format!("{command} wrong.toml")).output().unwrap();
+            let said = String::from_utf8(output.stderr).unwrap();
+            assert!(output.status.code() == Some(code) && said.contains("key"), "{said}");
+        }
+    }
+    assert_eq!(site.proxy.written_bytes(), sent);
+}
+
 /// Returns how many objects had the mark, which is in the name and the contents of a file.
 fn use_backups(is_encrypted: bool) -> usize {
     let site = Site::new();
@@ -94,31 +126,10 @@ fn use_backups(is_encrypted: bool) -> usize {
         let padding = if is_encrypted { 3 * (16 << 10) + 4 * 64 * 36 } else { 0 };
         assert!(10 * sent <= 12 * local + 10 * padding, "{sent} for {local}");
     }
-    let objects = S3Objects::open(&BackupSettings::load(&settings).unwrap()).unwrap();
-    let (below, mut marks) = (key.unwrap_or_default(), 0);
-    for folder in ["backups", "packs"].map(|name| format!("{below}{name}")) {
-        let listing = objects.list(&folder, None).unwrap();
-        assert!(listing.next.is_none() && listing.objects.len() >= 4, "{listing:?}");
-        for (name, (len, ..)) in listing.objects {
-            let bytes = objects.get(&format!("{folder}/{name}"), 0..len).unwrap();
-            marks += usize::from(bytes.windows(MARK.len()).any(|it| it == MARK));
-        }
-    }
+    let below = key.unwrap_or_default();
+    let marks = count_marks(&settings, &below);
     if is_encrypted {
-        let text = fs::read_to_string(&settings).unwrap();
-        let other =
-            String::from_utf8(site.node("backup new-key").output().unwrap().stdout).unwrap();
-        let sent = site.proxy.written_bytes();
-        for wrong in ["", &other, "\nencrypt = true", "\nencryption_key = ''"] {
-            fs::write(site.dir.path().join("wrong.toml"), text.replace(&line, wrong)).unwrap();
-            let verify = "backup verify --signed-by old.toml";
-            for (command, code) in [(BACKUP, 1), ("backup prune --keep 1", 1), (verify, 2)] {
-                let output = site.node(&format!("{command} wrong.toml")).output().unwrap();
-                let said = String::from_utf8(output.stderr).unwrap();
-                assert!(output.status.code() == Some(code) && said.contains("key"), "{said}");
-            }
-        }
-        assert_eq!(site.proxy.written_bytes(), sent);
+        refuses_other_keys(&site, &settings, &line);
     }
     // These fill the first part of a listing.
     let bucket = site.open(|text| text + "prefix = 'one/two'");

@@ -149,22 +149,33 @@ impl Facts {
         })
     }
 
-    fn advice(&self) -> Vec<(Health, String)> {
-        let seats = || (0_u32..).zip(&self.seats);
-        let troubles =
-            seats().filter_map(|(id, seat)| Some(seat.trouble.as_ref()?.advice(&self.replica(id))));
-        let clients = self.faulty_clients.iter().map(|who| {
-            (
-                Health::Bad,
-                format!("{who} sent what no correct one sends: `bftfs-node admin revoke`"),
+    /// The replicas that are near a limit of their machine.
+    fn shortages(&self) -> impl Iterator<Item = String> {
+        let files = self.short_of_files.iter().map(|id| {
+            format!(
+                "{} stops at its limit of open files, which is near: raise it",
+                self.replica(*id)
             )
         });
-        let disks = seats().filter_map(|(id, seat)| match seat.disk {
+        let disks = (0_u32..).zip(&self.seats).filter_map(|(id, seat)| match seat.disk {
             DiskSpace::Enough => None,
             DiskSpace::Low | DiskSpace::Scarce => Some(format!(
                 "the disk of {} is nearly full: enlarge it, or remove files",
                 self.replica(id)
             )),
+        });
+        files.chain(disks)
+    }
+
+    fn advice(&self) -> Vec<(Health, String)> {
+        let seats = (0_u32..).zip(&self.seats);
+        let troubles =
+            seats.filter_map(|(id, seat)| Some(seat.trouble.as_ref()?.advice(&self.replica(id))));
+        let clients = self.faulty_clients.iter().map(|who| {
+            (
+                Health::Bad,
+                format!("{who} sent what no correct one sends: `bftfs-node admin revoke`"),
+            )
         });
         let Self { damaged_blocks: damaged, used_percent: used, waiting_approvals: asked, .. } =
             *self;
@@ -217,13 +228,7 @@ impl Facts {
                 name.unwrap_or_default()
             )
         });
-        let files = self.short_of_files.iter().map(|id| {
-            format!(
-                "{} stops at its limit of open files, which is near: raise it",
-                self.replica(*id)
-            )
-        });
-        let warnings = delaying.chain(files).chain(disks).chain(late).chain(low);
+        let warnings = delaying.chain(self.shortages()).chain(late).chain(low);
         let warnings = warnings.chain(others.into_iter().flatten());
         troubles.chain(clients).chain(warnings.map(|text| (Health::Warning, text))).collect()
     }
