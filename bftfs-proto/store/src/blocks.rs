@@ -11,4 +11,5 @@ pub(crate) mod listing;
 pub(crate) mod map;
 pub(crate) mod passes;
 pub(crate) mod progress;
+pub(crate) mod purge;
 pub(crate) mod stamp;

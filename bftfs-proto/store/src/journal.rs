@@ -17,6 +17,7 @@ pub(crate) mod tests;
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use tracing::warn;
 
@@ -71,6 +72,11 @@ pub struct Journal {
     /// Records are lost, and nothing durable says so yet.
     lost: bool,
     failed: bool,
+    /// The number of the last purge, and that of the last one which has ended.
+    purge: u64,
+    purged: Arc<AtomicU64>,
+    /// A segment could not be deleted, and only the next start finds it again.
+    has_stray: bool,
     mark: DurableMark,
     /// Released last, after all writes.
     _lock: DirectoryLock,
@@ -124,6 +130,9 @@ impl Journal {
             is_marked: !lost,
             lost,
             failed: false,
+            purge: 0,
+            purged: Arc::default(),
+            has_stray: false,
             mark,
             _lock: lock,
         };
@@ -221,6 +230,22 @@ impl Journal {
         self.reserve = released.max(self.reserve - 1).max(MIN_FREE);
     }
 
+    /// Has all present segments deleted once they are free, instead of used again. That takes
+    /// further records and truncations.
+    pub fn purge(&mut self) {
+        self.purge += 1;
+        let segments = self.older.iter_mut().chain(&mut self.free).chain([&mut self.current]);
+        segments.for_each(|segment| segment.is_doomed = true);
+        self.delete_surplus();
+        self.spare.take_if(|spare| spare.is_ready() == Some(false));
+        self.make_spare();
+    }
+
+    /// The number of the last call of [`Self::purge`] whose segments are gone, for any thread.
+    pub fn purged(&self) -> Arc<AtomicU64> {
+        self.purged.clone()
+    }
+
     /// Total size of the journal's files, in bytes.
     #[must_use]
     pub fn size(&self) -> u64 {
@@ -248,7 +273,12 @@ impl Journal {
     }
 
     fn append_group(&mut self, entries: &[impl Encode]) -> io::Result<()> {
-        if !self.current.has_room(group::padded_len(entries)) {
+        // A purge neither waits for a new segment, nor fills the journal.
+        let leaves_early = self.current.is_doomed
+            && !self.current.is_new()
+            && self.may_grow(2)
+            && self.spare.as_ref().and_then(SpareSegment::is_ready) == Some(true);
+        if leaves_early || !self.current.has_room(group::padded_len(entries)) {
             self.next_segment()?;
         }
         if !self.current.is_new() {
@@ -293,10 +323,14 @@ impl Journal {
         Ok(())
     }
 
+    fn may_grow(&self, segments: u64) -> bool {
+        let count = 1 + self.older.len() as u64 + segments;
+        count * self.options.segment_bytes <= self.options.journal_bytes
+    }
+
     /// Continues in a segment without live groups.
     fn next_segment(&mut self) -> io::Result<()> {
-        let count = 2 + self.older.len() as u64;
-        if count * self.options.segment_bytes > self.options.journal_bytes {
+        if !self.may_grow(1) {
             return Err(io::Error::other(format!(
                 "the journal would exceed {} bytes: no checkpoint has become stable for too long",
                 self.options.journal_bytes,
@@ -343,11 +377,20 @@ impl Journal {
     }
 
     fn delete_surplus(&mut self) {
-        while self.free.len() > self.reserve && self.free[0].last < self.durable_oldest {
+        while let Some(first) = self.free.front()
+            && (first.is_doomed || self.free.len() > self.reserve)
+            && first.last < self.durable_oldest
+        {
             let segment = self.free.pop_front().expect("the length was checked");
             if let Err(error) = segment.delete() {
                 warn!(%error, "cannot delete an unneeded segment");
+                self.has_stray = true;
             }
+            self.prepare_spare();
+        }
+        let mut segments = self.older.iter().chain(&self.free).chain([&self.current]);
+        if !self.has_stray && !segments.any(|segment| segment.is_doomed) {
+            self.purged.store(self.purge, Ordering::SeqCst);
         }
     }
 

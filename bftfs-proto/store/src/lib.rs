@@ -40,6 +40,7 @@ pub mod writer;
 pub use blocks::handles::{HeldCheckpoint, Reader, StoreBlocks, StoreContents, StoreReport};
 pub use blocks::map::Fatal;
 pub use blocks::passes::ScrubReport;
+pub use blocks::purge::{Leftover, PurgeReport};
 pub use cold::copy::copy_pack;
 pub use cold::objects::remember_settings;
 pub use cold::report::{ColdEncryption, ColdReport, UnknownReport};

@@ -6,6 +6,7 @@ pub(crate) mod cold_reader;
 pub(crate) mod early;
 pub(crate) mod mover;
 pub(crate) mod prober;
+pub(crate) mod purge;
 mod rewrite;
 pub(crate) mod scrub;
 mod unknown;

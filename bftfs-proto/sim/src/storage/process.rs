@@ -59,7 +59,7 @@ pub(super) struct Process {
     /// Whether the disk was short at any moment since the last backup began.
     pub(super) was_short: bool,
     disk: Disk,
-    journal: Journal,
+    pub(super) journal: Journal,
     /// The group that is being written. It is durable at `journal_at`; without one, the journal is
     /// idle from then on.
     group: Option<(Vec<Record>, Lsn)>,

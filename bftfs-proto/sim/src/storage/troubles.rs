@@ -21,7 +21,7 @@ impl StorageWorld {
         let (any, now) = (self.rng.usize(..self.machines.len()), clocks(self.now));
         let victim = self.plan.victim.map(|id| id.0 as usize);
         let frail = if self.plan.all_crash { Some(any) } else { victim };
-        match (self.rng.u8(..22), frail, victim) {
+        match (self.rng.u8(..23), frail, victim) {
             (0..3, Some(at), _) => self.machines[at].device.files().fuse = Some(self.rng.u32(..40)),
             (3..5, Some(at), _) => self.crash(at),
             (5, Some(at), _) => {
@@ -51,6 +51,11 @@ impl StorageWorld {
                 let processes = self.machines.iter().filter_map(|it| it.process.as_ref());
                 processes.for_each(|process| process.blocks.remove_unknown_objects());
             }
+            (22, ..) => self.with_process(any, |process| {
+                process.blocks.purge();
+                process.journal.purge();
+                Ok(())
+            })?,
             _ => {}
         }
         Ok(())

@@ -310,6 +310,11 @@ impl Appender {
         Ok(self.current[kind].insert(OpenPack::new(id, file)))
     }
 
+    /// Closes the open packs, so that they can be emptied.
+    pub(crate) fn finish_packs(&mut self) -> io::Result<()> {
+        (0..self.current.len()).try_for_each(|kind| self.finish_pack(kind))
+    }
+
     /// Closes a pack. Its list only saves reading all its headers.
     fn finish_pack(&mut self, kind: usize) -> io::Result<()> {
         self.flush()?;

@@ -13,6 +13,7 @@ use serde::Serialize;
 use super::listing;
 use super::map::{BlockMap, Fatal, ReadHold};
 use super::passes::ScrubReport;
+use super::purge::PurgeReport;
 use crate::bucket::is_unavailable;
 use crate::cold::reads::{ColdReads, IfCold};
 use crate::cold::report::{ColdEncryption, ColdReport};
@@ -117,6 +118,19 @@ impl StoreBlocks {
     /// Starts a new pass of scrubbing, at the configured rate, or at full speed if that is 0.
     pub fn scrub(&self) {
         self.0.request_scrub();
+    }
+
+    /// Has the blocks removed from all packs and objects that neither the stored checkpoint nor a
+    /// later one needs. That takes further checkpoints.
+    pub fn purge(&self) {
+        self.0.purge.lock().requested += 1;
+        self.0.purge_requested.ring();
+    }
+
+    /// How far that has come, and the number of the stored checkpoint.
+    pub fn purge_report(&self) -> (PurgeReport, u64) {
+        let seq = self.0.stored_seq().unwrap_or(0);
+        (self.0.purge.lock().clone(), seq)
     }
 
     /// Has the objects below this store's name removed that it does not know, provided that the

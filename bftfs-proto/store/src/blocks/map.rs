@@ -14,6 +14,7 @@ use tokio::sync::mpsc::UnboundedSender;
 use tracing::warn;
 
 use super::passes::Passes;
+use super::purge::PurgeReport;
 use crate::bucket::is_refused;
 use crate::cold::objects::ColdStore;
 use crate::cold::reads::IfCold;
@@ -75,6 +76,8 @@ pub(crate) struct BlockMap {
     pub(crate) queued: Arc<Alarm>,
     /// Bytes moved out of mostly dead packs.
     pub(crate) moved_bytes: AtomicU64,
+    pub(crate) purge: Mutex<PurgeReport>,
+    pub(crate) purge_requested: Arc<Alarm>,
     pub(super) read_bytes: AtomicU64,
     pub(super) cache: BlockCache,
     /// Ends the process of a running replica. Tools have none.
@@ -110,6 +113,8 @@ impl BlockMap {
             cold,
             queued: Arc::default(),
             moved_bytes: AtomicU64::new(0),
+            purge: Mutex::default(),
+            purge_requested: Arc::default(),
             read_bytes: AtomicU64::new(0),
             cache: new_cache(options.cache_bytes),
             on_fatal: OnceLock::new(),

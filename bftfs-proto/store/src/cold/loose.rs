@@ -51,6 +51,10 @@ impl LooseObjects {
         drop(since.map(|since| self.lists.remove(&name.dead_file(since))));
     }
 
+    pub(crate) fn is_kept(&self, name: ObjectName) -> bool {
+        self.all.lock().get(&name).is_some_and(Option::is_some)
+    }
+
     /// The size of the dead objects that are being kept.
     pub(crate) fn kept_bytes(&self) -> u64 {
         self.all.lock().iter().filter_map(|(name, since)| since.and(Some(name.len))).sum()

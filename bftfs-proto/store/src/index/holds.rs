@@ -56,6 +56,10 @@ impl Holds {
         self.pins.contains_key(digest)
     }
 
+    pub(crate) fn has_pin_before(&self, round: u64) -> bool {
+        self.pins.values().any(|pin| pin.since < round)
+    }
+
     pub(crate) fn pinned(&self) -> usize {
         self.pins.len()
     }

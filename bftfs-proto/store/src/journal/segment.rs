@@ -29,6 +29,8 @@ pub(super) struct Segment {
     pub(super) last: u64,
     /// The highest number until which one of its records must be kept.
     pub(super) ceiling: u64,
+    /// A purge wants the file deleted, and not used again.
+    pub(super) is_doomed: bool,
 }
 
 impl Segment {
@@ -65,7 +67,8 @@ impl Segment {
         let size = usize::try_from(file.size()?).map_err(io::Error::other)?;
         let (position, first, last, ceiling) = (0, 0, 0, 0);
         let direct = disk.direct(&file);
-        Ok(Self { disk: disk.clone(), name, file, direct, size, position, first, last, ceiling })
+        let (disk, is_doomed) = (disk.clone(), false);
+        Ok(Self { disk, name, file, direct, size, position, first, last, ceiling, is_doomed })
     }
 
     pub(super) fn has_room(&self, len: usize) -> bool {
@@ -120,7 +123,8 @@ impl Segment {
     }
 
     pub(super) fn delete(self) -> io::Result<()> {
-        self.disk.remove(&self.name)
+        self.disk.remove(&self.name)?;
+        if self.is_doomed { self.disk.sync_names() } else { Ok(()) }
     }
 
     #[cfg(test)]
@@ -135,7 +139,7 @@ pub(super) struct SpareSegment {
     disk: Disk,
     id: u64,
     size: u64,
-    created: Arc<Mutex<Option<Segment>>>,
+    created: Arc<Mutex<Option<io::Result<Segment>>>>,
     worker: Option<Worker>,
 }
 
@@ -144,17 +148,22 @@ impl SpareSegment {
         let spare = Self { disk: disk.clone(), id, size, created: Arc::default(), worker: None };
         let created = spare.created.clone();
         let task = move || {
-            *created.lock() = Segment::create(&disk, id, size).ok();
+            *created.lock() = Some(Segment::create(&disk, id, size));
             NextStep::Never
         };
         Self { worker: runtime.spawn("segment", Arc::default(), Box::new(task)).ok(), ..spare }
+    }
+
+    /// Whether the task has succeeded; `None` before its end.
+    pub(super) fn is_ready(&self) -> Option<bool> {
+        self.created.lock().as_ref().map(Result::is_ok)
     }
 
     /// Waits for the task, or does its work if it has not begun or has failed: a disk that was full
     /// may have room again.
     pub(super) fn finish(self) -> io::Result<Segment> {
         drop(self.worker);
-        let created = self.created.lock().take();
+        let created = self.created.lock().take().and_then(Result::ok);
         created.map_or_else(|| Segment::create(&self.disk, self.id, self.size), Ok)
     }
 }

@@ -157,6 +157,30 @@ fn script() -> Vec<(Vec<Entry>, Option<u64>)> {
 }
 
 #[test]
+fn a_purge_deletes_each_old_segment_but_only_when_it_is_free() {
+    let dir = TempDir::new().unwrap();
+    let (mut journal, _) = open(dir.path()).unwrap();
+    for id in 1..=40 {
+        journal.append(&[entry(id, 9000), latest(0, 100)]).unwrap();
+        journal.truncate(id.saturating_sub(5));
+    }
+    let (old, purged) = (image(dir.path()), journal.purged());
+    journal.purge();
+    while journal.spare.as_ref().unwrap().is_ready().is_none() {
+        std::thread::yield_now();
+    }
+    for (id, upto, is_purged) in [(41, 39, false), (42, 40, false), (43, 40, true)] {
+        journal.append(&[entry(id, 10)]).unwrap();
+        assert_eq!(purged.load(Ordering::SeqCst), u64::from(is_purged), "{id}");
+        assert_eq!(image(dir.path()).keys().all(|it| !old.contains_key(it)), is_purged, "{id}");
+        journal.truncate(upto);
+    }
+    drop(journal);
+    let ids = Vec::from_iter(open(dir.path()).unwrap().1.iter().map(|record| id(record)));
+    assert_eq!(ids, [100, 41, 42, 43]);
+}
+
+#[test]
 fn a_crash_at_any_change_loses_no_acknowledged_record() {
     let options = DataOptions { durability: SyncPolicy::Always, ..options() };
     let (dir, copy) = (record::memory(), record::memory());
@@ -180,6 +204,9 @@ fn a_crash_at_any_change_loses_no_acknowledged_record() {
         }
         if step % 7 == 0 {
             journal.mark_durable().unwrap();
+        }
+        if step == 27 {
+            journal.purge();
         }
     }
     assert!(

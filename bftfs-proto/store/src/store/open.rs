@@ -29,6 +29,7 @@ use crate::tasks::cold_reader::ColdReader;
 use crate::tasks::early;
 use crate::tasks::mover::Mover;
 use crate::tasks::prober::Prober;
+use crate::tasks::purge::Purger;
 use crate::tasks::scrub::Scrubber;
 
 /// A store as it was found.
@@ -243,6 +244,10 @@ impl Store {
             let mut mover = Mover::default();
             let step = move |shared: &Shared| mover.step(shared, || shared.runtime.now());
             self.mover = Some(spawn(&shared, "cold", &Arc::default(), step)?);
+        } else {
+            let mut purger = Purger::default();
+            let step = move |shared: &Shared| purger.step(shared, &[]);
+            self.workers.push(spawn(&shared, "purge", &shared.purge_requested, step)?);
         }
         let options = &shared.options;
         if options.cold && options.others && !shared.disk.has_free(options.segment_bytes) {

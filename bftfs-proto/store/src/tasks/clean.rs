@@ -94,18 +94,19 @@ pub(super) fn empty(
 ) -> io::Result<()> {
     let (mut reader, mut damaged) = (PackReader::new(pack), None);
     for block in blocks {
-        let stays = shared.appender().update(block.digest, |entry, index| {
+        let (stays, is_held) = shared.appender().update(block.digest, |entry, index| {
             let is_here = (entry.pack, entry.at) == (id, block.at);
-            let stays = index.is_needed(&block.digest, entry) || !index.may_remove(id);
+            let is_held = !index.may_remove(id);
+            let stays = index.is_needed(&block.digest, entry) || is_held;
             if is_here && !stays {
                 *entry = IndexEntry::default();
             }
-            is_here && stays
+            (is_here && stays, is_held)
         })?;
         if !stays {
             continue;
         }
-        if *budget == 0 || !shared.index().may_remove(id) {
+        if *budget == 0 || is_held {
             return shared.appender().flush();
         }
         if shared.index().damaged.contains(&block.digest) {

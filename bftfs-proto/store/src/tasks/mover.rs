@@ -6,6 +6,7 @@ use std::io;
 use bftfs_proto::types::{Mono, Now, Wall};
 
 use super::clean::clean;
+use super::purge::Purger;
 use super::rewrite::Rewriter;
 use super::unknown::UnknownSearch;
 use crate::blocks::append::Shared;
@@ -36,6 +37,7 @@ pub(crate) struct Mover {
     next_cleaning: Mono,
     unknown: UnknownSearch,
     rewriter: Rewriter,
+    purger: Purger,
     backoff: Backoff,
 }
 
@@ -59,7 +61,9 @@ impl Mover {
         let now = || clock().mono;
         self.uploaded.retain(|id, _| shared.index().packs.of(Tier::Local).contains_key(id));
         let mut busy = tolerate(delete_loose(shared, clock().wall))?;
-        busy |= tolerate(self.upload(shared, now))?;
+        let uploads = Vec::from_iter(self.uploaded.values().map(|(name, _)| *name));
+        busy |= self.purger.step(shared, &uploads)? == NextStep::Now;
+        busy |= !self.purger.defers_uploads(shared) && tolerate(self.upload(shared, now))?;
         busy |= tolerate(self.switch(shared, now()))?;
         busy |= self.unknown.step(shared, now());
         if self.next_cleaning <= now() {

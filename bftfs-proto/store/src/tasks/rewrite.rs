@@ -46,11 +46,8 @@ impl Rewriter {
             (self.next_pack, self.due) = (0, now.after(self.pause_nanos));
             return Ok(false);
         };
-        // What waits to go cold takes at most half of the spare room.
-        let local = index.packs.of(Tier::Local).values().map(|Pack { sizes, .. }| sizes);
-        let waiting: u64 = local.filter(|it| it.has_only_contents()).map(|it| it.referenced).sum();
         drop(index);
-        if !shared.disk.has_free(needed_bytes.saturating_add(waiting + pack.sizes.len)) {
+        if !has_room_to_empty(shared, &pack, needed_bytes) {
             return Ok(false);
         }
         self.next_pack = id.saturating_add(1);
@@ -61,4 +58,14 @@ impl Rewriter {
         }
         Ok(true)
     }
+}
+
+/// Whether `needed_bytes` stay free. What waits to go cold takes at most half of the spare room.
+pub(super) fn has_room_to_empty(shared: &Shared, pack: &Pack, needed_bytes: u64) -> bool {
+    let (index, is_cold) = (shared.index(), matches!(pack.home, PackHome::Cold(_)));
+    let local = index.packs.of(Tier::Local).values().map(|Pack { sizes, .. }| sizes);
+    let waiting = local.filter(|it| is_cold && it.has_only_contents());
+    let waiting: u64 = waiting.map(|it| it.referenced).sum();
+    drop(index);
+    shared.disk.has_free(needed_bytes.saturating_add(waiting + pack.sizes.len))
 }

@@ -17,6 +17,7 @@ macro_rules! also_encrypted {
 mod doubt;
 mod losses;
 mod patience;
+mod purge;
 mod refusals;
 mod secrecy;
 mod tidiness;
