@@ -29,7 +29,7 @@ use crate::tools::admin::commands::refresh::{Refresh, refresh};
 use crate::tools::backup::{self, Backup, Restore};
 use crate::tools::copy_pack::{self, CopyPack};
 use crate::tools::salvage::{self, Wanted};
-use crate::tools::{evidence, export, format, inspect, scrub, status};
+use crate::tools::{evidence, export, format, inspect, purge, scrub, status};
 
 /// The default log filter; `RUST_LOG` overrides it.
 const LOG: &str = "info,quinn=warn,quinn_proto=warn,quinn_udp=error,fjall=error,lsm_tree=error,\
@@ -146,6 +146,17 @@ enum Command {
         /// below its own name. A data directory that went back in time leaves such objects
         #[arg(long)]
         remove_unknown: bool,
+    },
+    /// Make a running replica remove what is left of erased and removed files from its packs,
+    /// journal and bucket, and wait for that. Exit code 0 if nothing is left, 1 if something is, 2
+    /// if that cannot be told. Run it beside each replica
+    Purge {
+        /// The replica's status socket
+        #[arg(long, default_value = "/var/lib/bftfs/status.sock")]
+        socket: PathBuf,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
     },
     /// Make a running replica ask the others for another primary. The view changes when f+1
     /// replicas ask
@@ -315,6 +326,7 @@ pub fn main() -> ExitCode {
     }
     let unchecked =
         matches!(command, Command::Verify(_) | Command::Lost { .. } | Command::Scrub { .. })
+            || matches!(command, Command::Purge { .. })
             || matches!(&command, Command::Backup(backup) if backup.is_check());
     match execute(command) {
         Ok(code) => {
@@ -417,6 +429,9 @@ fn execute(command: Command) -> anyhow::Result<ExitCode> {
             if !scrub::scrub(&socket, remove_unknown)? {
                 return Ok(ExitCode::FAILURE);
             }
+        }
+        Command::Purge { socket, json } => {
+            return Ok(ExitCode::from(u8::from(!purge::purge(&socket, json)?)));
         }
         Command::Rotate { socket } => drop(ask(&socket, OperatorCommand::Rotate)?),
         Command::Status { sockets, check: true, .. } => return Ok(status::check::run(&sockets)),

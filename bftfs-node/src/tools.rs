@@ -12,6 +12,7 @@ pub mod inspect;
 mod migrate;
 mod owner;
 mod progress;
+pub(crate) mod purge;
 pub(crate) mod salvage;
 mod scratch;
 pub(crate) mod scrub;

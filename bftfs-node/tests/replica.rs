@@ -36,6 +36,8 @@ mod losses;
 mod mistakes;
 #[path = "replica/parting.rs"]
 mod parting;
+#[path = "replica/purge.rs"]
+mod purge;
 #[path = "replica/requests.rs"]
 mod requests;
 #[path = "replica/salvage.rs"]

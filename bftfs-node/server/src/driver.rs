@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
 use bftfs_fs::policy::{Lapse, PolicyOutput, ReplicaPolicy, TICK_NANOS};
-use bftfs_fs::{AwaitedFiles, FileSystem, registry, replicas_below};
+use bftfs_fs::{AwaitedFiles, FileSystem, registry, removed_files, replicas_below};
 use bftfs_host::{HostStore as _, ReplicaHost};
 use bftfs_net::identity::days_left;
 use bftfs_net::{Clock, Event, Events, Identity, Links, Standing};
@@ -36,7 +36,7 @@ use crate::members::MemberWatch;
 use crate::ops::organisations::Organisations;
 use crate::ops::stall::Stall;
 use crate::ops::watch::Watch;
-use crate::ops::{Agreed, Order, Reception, StatusReport, Verdict, caught, cpu_us};
+use crate::ops::{Agreed, Order, Purging, Reception, StatusReport, Verdict, caught, cpu_us};
 use crate::site::site;
 use crate::startup::Node;
 use crate::writer::{BlockServer, Done, JournalWriter};
@@ -474,10 +474,25 @@ impl Driver {
         if let OperatorCommand::Certificate { seq } = order.command {
             report.certified = self.certify(Seq(seq));
         }
+        if let OperatorCommand::Purge { .. } = order.command {
+            let (files, has_garbage) = removed_files(self.replica.tree());
+            let removed_files = files.iter().map(|ino| ino.0).collect();
+            let (store, stored_seq) = self.blocks.purge_report();
+            let is_journal_purged = self.journal.is_purged();
+            report.purge =
+                Some(Purging { removed_files, has_garbage, stored_seq, store, is_journal_purged });
+        }
         // The operator may have left.
         let _ = order.report.send(report);
         match order.command {
-            OperatorCommand::Status | OperatorCommand::Certificate { .. } => {}
+            OperatorCommand::Status
+            | OperatorCommand::Certificate { .. }
+            | OperatorCommand::Purge { begins: false } => {}
+            OperatorCommand::Purge { begins: true } => {
+                info!("an operator has dead bytes purged");
+                self.blocks.purge();
+                self.journal.purge();
+            }
             OperatorCommand::Checkpoint => self.replica.certifier.request(),
             OperatorCommand::Scrub => {
                 info!("an operator has the store scrubbed");
@@ -546,6 +561,7 @@ impl Driver {
             recovering: self.replica.is_recovering(),
             checkpoints: self.replica.certifier.requests(),
             certified: None,
+            purge: None,
         }
         .judged()
     }

@@ -19,8 +19,8 @@ use bftfs_proto::types::ReplicaId;
 use tokio::sync::{mpsc, oneshot};
 use tracing::info;
 
-pub use report::Caught;
 pub(crate) use report::{Agreed, StatusReport, caught, cpu_us};
+pub use report::{Caught, Purging};
 pub use verdict::{Health, Verdict};
 pub use views::view_name;
 

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, SyncSender, channel, sync_channel};
 use std::thread::{Builder, JoinHandle, sleep};
 use std::time::Duration;
@@ -41,6 +43,7 @@ pub(crate) enum Done {
 enum Job {
     Append(Vec<Record>, Lsn),
     Truncate(Seq),
+    Purge,
 }
 
 /// Writes the journal. With durability `sync` it has its own thread, because every write waits for
@@ -48,6 +51,9 @@ enum Job {
 pub(crate) struct JournalWriter {
     place: JournalPlace,
     commits: u64,
+    /// The number of purges, and that of the last one which has ended.
+    purges: u64,
+    purged: Arc<AtomicU64>,
 }
 
 enum JournalPlace {
@@ -61,6 +67,7 @@ impl JournalWriter {
         durability: Durability,
         done: UnboundedSender<Done>,
     ) -> io::Result<Self> {
+        let purged = journal.purged();
         let place = match durability {
             Durability::Replicated => JournalPlace::Inline(Box::new(journal)),
             Durability::Sync => {
@@ -69,7 +76,7 @@ impl JournalWriter {
                 JournalPlace::Thread(sender, Builder::new().name("journal".into()).spawn(run)?)
             }
         };
-        Ok(Self { place, commits: 0 })
+        Ok(Self { place, commits: 0, purges: 0, purged })
     }
 
     /// Writes records. Returns `Some` if that is complete; otherwise [`Done::Journal`] follows.
@@ -92,6 +99,18 @@ impl JournalWriter {
                 let _ = jobs.send(Job::Truncate(seq));
             }
         }
+    }
+
+    pub(crate) fn purge(&mut self) {
+        self.purges += 1;
+        match &mut self.place {
+            JournalPlace::Inline(journal) => journal.purge(),
+            JournalPlace::Thread(jobs, _) => drop(jobs.send(Job::Purge)),
+        }
+    }
+
+    pub(crate) fn is_purged(&self) -> bool {
+        self.purged.load(Ordering::SeqCst) == self.purges
     }
 
     /// Number of groups that were synced.
@@ -131,6 +150,10 @@ fn write_journal(mut journal: Journal, jobs: &Receiver<Job>, done: &UnboundedSen
             Ok(None) => return close(journal),
             Ok(Some(Job::Truncate(seq))) => {
                 journal.truncate(seq.0);
+                continue;
+            }
+            Ok(Some(Job::Purge)) => {
+                journal.purge();
                 continue;
             }
             Ok(Some(Job::Append(records, lsn))) => append(&mut journal, &records, lsn),

@@ -22,7 +22,7 @@ impl Cluster {
     }
 
     /// Starts or restarts replica 0 with such settings.
-    fn run_cold(&mut self, line: &str) {
+    pub(super) fn run_cold(&mut self, line: &str) {
         if self.replicas[0].is_some() {
             self.stop(0);
         }
@@ -31,7 +31,7 @@ impl Cluster {
             Some(run.arg("--pack-size=1").arg("--cold").arg(settings).spawn().unwrap());
     }
 
-    fn await_cold(&self, holds: impl Fn(&Value) -> bool) -> Value {
+    pub(super) fn await_cold(&self, holds: impl Fn(&Value) -> bool) -> Value {
         self.wait_until(0, |status| holds(&status["store"]["cold"]))["store"]["cold"].take()
     }
 

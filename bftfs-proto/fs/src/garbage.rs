@@ -54,6 +54,18 @@ pub(crate) fn has_garbage(tree: &Tree) -> bool {
     tree.prefix(&[table::GARBAGE]).next().is_some() || limbo::is_overdue(tree)
 }
 
+/// Maximum number of files that [`removed_files`] returns.
+pub const REMOVED_FILES_MAX: usize = 256;
+
+/// What the tree still has of removed files: some that mounts may have open, and whether later
+/// operations have others to free.
+pub fn removed_files(tree: &Tree) -> (Vec<Ino>, bool) {
+    let kept = tree.prefix(&[table::ORPHAN]).filter_map(|(key, _)| layout::split_two(key));
+    let limbo = tree.prefix(&[table::LIMBO]).map(|(_, it)| layout::decode::<limbo::Limbo>(it).ino);
+    let files = kept.map(|(_, ino)| Ino(ino)).chain(limbo).take(REMOVED_FILES_MAX);
+    (files.collect(), tree.prefix(&[table::GARBAGE]).next().is_some())
+}
+
 /// The sessions that have locks, waits or a custody. One that was closed may still have locks.
 pub(crate) fn lockers(tree: &Tree) -> impl Iterator<Item = SessionId> {
     sessions_in(tree, table::SESSION_LOCKS).chain(custodians(tree))
@@ -208,6 +220,8 @@ mod tests {
             execute(&mut tree, 1, Operation::Unlink { parent, name, keep: false });
         }
         assert!(!has_garbage(&tree), "the subscriber may have them open");
+        let (files, _) = removed_files(&tree);
+        assert_eq!((files[0], files.len()), (Ino(2), REMOVED_FILES_MAX));
         service.session_closed(&mut tree, SessionId(2), Wall(1), &mut Vec::new());
         let batches = (0..100).take_while(|_| {
             let is_needed = has_garbage(&tree);
@@ -216,6 +230,7 @@ mod tests {
         });
         assert!(batches.count() < 10);
         assert_eq!(Superblock::of(&tree).used_inodes, 1);
+        assert_eq!(removed_files(&tree), (Vec::new(), false));
     }
 
     /// Sweeping any other kind may add past records, and `end_history` takes all that follows for

@@ -57,6 +57,7 @@ pub use deprecated::clients::*;
 pub use deprecated::*;
 pub use errno::Errno;
 pub use execute::Effect;
+pub use garbage::{REMOVED_FILES_MAX, removed_files};
 pub use inspect::{inspect, statistics};
 pub use level::{LEVEL, LevelOf, agreed_level, claimed_level, highest_level, level_report};
 pub use operation::{

@@ -60,6 +60,11 @@ pub enum OperatorCommand {
     },
     /// After a scrub without damage, remove the objects in the bucket that the store does not know.
     RemoveUnknown,
+    /// Add the progress of the last purge to the report.
+    Purge {
+        /// Begin another one, of what the stored checkpoint does not need.
+        begins: bool,
+    },
 }
 
 /// Why a command was not carried out.

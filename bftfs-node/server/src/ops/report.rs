@@ -97,6 +97,24 @@ pub(crate) struct StatusReport {
     /// Only for the command `certificate`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) certified: Option<Certified>,
+    /// Only for the command `purge`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) purge: Option<Purging>,
+}
+
+/// What `bftfs-node purge` waits for.
+#[derive(Debug, Serialize, serde::Deserialize)]
+pub struct Purging {
+    /// Some inodes without a name, which mounts may have open.
+    pub removed_files: Vec<u64>,
+    /// Later operations will free more of removed files and snapshots.
+    pub has_garbage: bool,
+    /// The number of the stored checkpoint.
+    pub stored_seq: u64,
+    /// The packs and objects.
+    pub store: bftfs_store::PurgeReport,
+    /// No segment is left from before the last purge.
+    pub is_journal_purged: bool,
 }
 
 /// What the replicas have agreed on, as far as operators look at it.

@@ -231,7 +231,8 @@ impl fmt::Display for Restored {
         writeln!(
             f,
             "All replicas must print the same digest and state. Clients have the access of that \
-             time: repeat any later revocations and changes of keys"
+             time: repeat any later revocations and changes of keys. Later holds are gone, and \
+             erased files are back: repeat those holds and erasures too"
         )
     }
 }

@@ -95,6 +95,7 @@ pub(super) fn change_history(session: &Session, change: &HistoryChange) -> anyho
     }
     println!("done: {}", describe(change, Some(&before)));
     if let HistoryChange::Erase { path, ino } = change {
+        eprintln!("the replicas keep its bytes until `bftfs-node purge` has run beside each");
         let keepers = keepers::snapshots(session, path, *ino).join("\n");
         println!("{}", if keepers.is_empty() { "no snapshot has it" } else { &keepers });
     }
