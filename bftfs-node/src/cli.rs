@@ -391,11 +391,8 @@ fn execute(command: Command) -> anyhow::Result<ExitCode> {
             return which.salvage(Wanted { archive: None, json }, false, skip_refused);
         }
         Command::Export { which, out, salvage: true, whole_journal, skip_refused, json } => {
-            return which.salvage(
-                Wanted { archive: Some(&out), json },
-                whole_journal,
-                skip_refused,
-            );
+            let wanted = Wanted { archive: Some(&out), json };
+            return which.salvage(wanted, whole_journal, skip_refused);
         }
         Command::Export { which, out, .. } => {
             let exported = export::export(&which.cluster, which.id()?, &which.data, &out)?;
@@ -430,9 +427,7 @@ fn execute(command: Command) -> anyhow::Result<ExitCode> {
                 return Ok(ExitCode::FAILURE);
             }
         }
-        Command::Purge { socket, json } => {
-            return Ok(ExitCode::from(u8::from(!purge::purge(&socket, json)?)));
-        }
+        Command::Purge { socket, json } => return purge::run(&socket, json),
         Command::Rotate { socket } => drop(ask(&socket, OperatorCommand::Rotate)?),
         Command::Status { sockets, check: true, .. } => return Ok(status::check::run(&sockets)),
         Command::Status { sockets, watch: true, .. } => status::watch(&sockets),

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
@@ -68,8 +69,8 @@ impl Status {
     }
 }
 
-/// Returns whether nothing is left.
-pub(crate) fn purge(socket: &Path, as_json: bool) -> anyhow::Result<bool> {
+/// Succeeds if nothing is left.
+pub(crate) fn run(socket: &Path, as_json: bool) -> anyhow::Result<ExitCode> {
     let bar = progress_bar("waiting for checkpoints and mounts");
     bar.tick();
     let mut now = Status::ask(socket, false)?.after_checkpoint(socket)?;
@@ -101,6 +102,11 @@ pub(crate) fn purge(socket: &Path, as_json: bool) -> anyhow::Result<bool> {
         bar.set_position(now.purge.store.done_bytes);
     }
     bar.finish_and_clear();
+    Ok(ExitCode::from(u8::from(!report(&now, is_done(&now), &open, as_json))))
+}
+
+/// Says what is left beside the `open` files, and returns whether that is nothing.
+fn report(now: &Status, is_done: bool, open: &[u64], as_json: bool) -> bool {
     let (store, cold) = (&now.purge.store, now.store.cold.clone().unwrap_or_default());
     let mut left: BTreeMap<_, _> = store.left.clone();
     left.extend([
@@ -112,7 +118,7 @@ pub(crate) fn purge(socket: &Path, as_json: bool) -> anyhow::Result<bool> {
         (Leftover::Unknown, cold.unknown.objects),
         (Leftover::Journal, (!now.purge.is_journal_purged).into()),
     ]);
-    if !is_done(&now) {
+    if !is_done {
         left.insert(store.awaits.unwrap_or(Leftover::Bucket), store.undeleted.max(1) as u64);
     }
     left.retain(|_, count| *count > 0);
@@ -123,7 +129,7 @@ pub(crate) fn purge(socket: &Path, as_json: bool) -> anyhow::Result<bool> {
             "cold_name": cold.name, "listing_error": cold.unknown.error,
         });
         println!("{report}");
-        return Ok(purged);
+        return purged;
     }
     left.iter().for_each(|(what, count)| println!("left: {} ({count})", describe(*what)));
     open.iter().for_each(|ino| println!("open: inode {ino}"));
@@ -141,7 +147,7 @@ pub(crate) fn purge(socket: &Path, as_json: bool) -> anyhow::Result<bool> {
     } else {
         println!("not done: removed contents may stay there. Then run the command again");
     }
-    Ok(purged)
+    purged
 }
 
 fn describe(what: Leftover) -> &'static str {

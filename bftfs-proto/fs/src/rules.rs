@@ -399,6 +399,10 @@ impl Admitted {
         {
             tree.uncounted(|| self.reader(tree, NO_SESSION).show_room(client, shown));
         }
+        self.show_subtree(tree, outcome)
+    }
+
+    fn show_subtree(&self, tree: &Tree, mut outcome: Outcome) -> Outcome {
         let (Some(top), Ok(reply)) = (self.top, &mut outcome) else { return outcome };
         let hide = |ino: &mut Ino| {
             if *ino == top {

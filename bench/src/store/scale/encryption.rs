@@ -52,7 +52,7 @@ fn reads(options: &Options, dir: &Path, cases: &[String]) -> Result<Vec<Figure>>
         filled_cold(options, &file, &format!("{settings}encrypt = {encrypt}\n"))
     };
     let mut sites = [site(false)?, site(true)?];
-    let quantities = ["CPU seconds", "requests", "bytes from the bucket"];
+    let quantities = ["CPU seconds", "read operations", "fetched bytes"];
     compare_quantities(["cold read"], quantities, cases, options.runs, |_, case| {
         let (testbed, file) = &mut sites[case];
         testbed.remount()?;
