@@ -46,7 +46,7 @@ cannot_change() {
 }
 cannot_change b
 keeps_source ''
-recipe 'admin hold' 2>said
+recipe 'admin hold cases' 2>said
 grep 'no grace' said
 # With a map she is an ordinary user, whom the modes stop first.
 [[ $FIRST_ID ]] || cannot_change a
@@ -84,7 +84,7 @@ for_path 17/again 'rm -rf 17'
 # The source is a link to another disk.
 ln -s original 20
 for_path 20 --delete
-for_path 20 'admin hold'
+for_path 20 'admin hold cases'
 for_path 20 'rm -rf 17'
 [[ ! -L b/cases/20 ]]
 diff -r original b/cases/20

@@ -24,7 +24,7 @@ for_path 18 --delete
 same 18 a/cases/18
 refused tee -a b/cases/18/image
 
-for_path 18 'admin hold'
+for_path 18 'admin hold cases'
 mkdir 18/held
 noise 400K >18/held/image
 copy

@@ -25,17 +25,9 @@ mkdir restored
 recipe '-C restored'
 same 19 restored/19
 
+# The source stays while the archive has its grace.
 remove() { recipe 'rm -rf 19'; }
-echo late >19/late
-fails 'Only in 19/: late' remove
-mv secret.key elsewhere.key
-rm 19/late
-fails secret.key remove
-mv elsewhere.key secret.key
-remove
-[[ ! -e 19 && -z $(compgen -G 'tmp.*') ]]
-# From here on, the source is a link.
-ln -s restored/19 19
+fails '' remove
 
 # The search finds what is not encrypted.
 echo public-text >a/uploads/plain
@@ -52,10 +44,25 @@ for name in $archive $archive.part; do
     rm "$name"
 done
 
+store
+recipe 'admin hold uploads'
+echo late >19/late
+refused store
+fails 'Only in 19/: late' remove
+mv secret.key elsewhere.key
+rm 19/late
+fails secret.key remove
+mv elsewhere.key secret.key
+remove
+[[ ! -e 19 && -z $(compgen -G 'tmp.*') ]]
+
+# From here on, the source is a link.
+ln -s restored/19 19
 rm -f a/uploads/19.tar.age.part
 admin hold uploads 2>said
 grep 'no grace' said
-bash -c "$(printed 'age -R' | sed 's,to=[^ ]*,to=19.tar.age,')"
-bash -c "$(printed '--no-g --inplace' | sed 's, 17/ , 19.tar.age ,; s,/cases/,/uploads/,')"
-[[ $(ls -A b/uploads) == $'19.tar.age\nplain' ]]
-remove
+bash -c "$(printed 'age -R' | sed 's,to=[^ ]*,to=again.age,')"
+bash -c "$(printed '--no-g --inplace' | sed 's, 17/ , again.age ,; s,/cases/,/uploads/,')"
+[[ $(ls -A b/uploads) == $'19.tar.age\nagain.age\nplain' ]]
+bash -c "$(printed 'rm -rf 19' | sed 's,19.tar.age,again.age,')"
+[[ ! -L 19 ]]
