@@ -86,6 +86,13 @@ through_outage() {
 noise() { head -c "$1" /dev/urandom; }
 refused() { fails 'not permitted' "$@"; }
 
+# fails_unmounted TEXT: that block stores nothing in directories of the local disk.
+fails_unmounted() {
+    mkdir -p local/a/{cases,secrets,uploads}
+    TOP=$TOP/local fails system.bftfs.retention recipe "$1"
+    [[ -z $(find local -mindepth 3) ]]
+}
+
 # for_path PATH TEXT: runs that block for another directory than 17.
 for_path() { bash -c "$(printed "$2" | sed -E "s,( |cases/)17\b,\1$1,g")"; }
 

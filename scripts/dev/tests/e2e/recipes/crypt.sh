@@ -13,6 +13,7 @@ mkdir -p 20/confidential-directory
 echo confidential-text >20/confidential-directory/confidential-name
 seq -f confidential-%g 100000 >20/large
 touch "20/$(printf %0143d 0)"
+fails_unmounted cryptcheck
 RCLONE_BWLIMIT=100k start store
 is_under_way() { [[ -n $(find b/secrets -type f -size +60k 2>/dev/null) ]]; }
 await is_under_way
@@ -61,6 +62,14 @@ fails REFUSED audit
 
 touch "20/$(printf %0144d 0)"
 fails 'too long' store
+rm "20/$(printf %0144d 0)"
+
+# After the hold, another source of that name replaces nothing. Other directories keep their grace.
+recipe 'admin hold secrets'
+store
+echo other >20/large
+RCLONE_RETRIES=1 refused store
+rclone --config crypt.conf --crypt-remote a/secrets copy 20/large secret:21
 
 # Another password opens nothing.
 rm crypt.conf

@@ -10,6 +10,8 @@ echo 'paid 100' >17/sub/receipt
 touch 17/empty $'17/Icon\r' $'17/line\nfeed'
 chown -R 1000:1000 17
 chmod 555 17/sub
+fails_unmounted --delete
+fails_unmounted '--no-g --inplace'
 
 # bob takes names first: for a link, and for other contents with the same size and time.
 ln -s ../elsewhere b/cases/17

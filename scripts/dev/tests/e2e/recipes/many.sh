@@ -13,6 +13,7 @@ chmod 550 18/plain
 find 18 -type f -exec chmod a-w {} +
 find 18 -exec touch -h -d 2020-01-01 {} +
 
+fails_unmounted 'shuf -z'
 are_two_under_way() { (($(find b/cases -name 'image*' -size -400k | wc -l) > 1)); }
 start with rsync --bwlimit=10 copy
 await are_two_under_way

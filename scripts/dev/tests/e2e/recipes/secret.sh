@@ -9,6 +9,7 @@ fails exists recipe 'age-keygen'
 fails 'No such file' store
 sample 19
 echo confidential-text >19/confidential-name
+fails_unmounted 'age -R'
 TAR_OPTIONS='--checkpoint=50 --checkpoint-action=sleep=600' start store
 is_under_way() { [[ -n $(find b/uploads -size +100k 2>/dev/null) ]]; }
 await is_under_way
