@@ -24,8 +24,8 @@ pub(crate) fn missing_names(files: &[Text]) -> Vec<String> {
 
 /// Options in documents that no source has, as text or as a field of a command line.
 pub(crate) fn missing_options(files: &[Text]) -> Vec<String> {
-    /// Of docker, git, rsync and getfattr.
-    const FOREIGN: [&str; 10] = [
+    /// Of docker, git, rsync, rclone and getfattr.
+    const FOREIGN: [&str; 11] = [
         "no-super",
         "no-o",
         "cap-add",
@@ -36,6 +36,7 @@ pub(crate) fn missing_options(files: &[Text]) -> Vec<String> {
         "only-values",
         "chmod",
         "no-implied-dirs",
+        "no-unicode-normalization",
     ];
     let (documents, sources): (Vec<_>, Vec<_>) =
         files.iter().partition(|file| file.path.ends_with(".md"));

@@ -13,6 +13,8 @@ mkdir -p 20/confidential-directory
 echo confidential-text >20/confidential-directory/confidential-name
 seq -f confidential-%g 100000 >20/large
 touch "20/$(printf %0143d 0)"
+echo composed >20/$'caf\xc3\xa9'
+echo decomposed >20/$'cafe\xcc\x81'
 fails_unmounted cryptcheck
 RCLONE_BWLIMIT=100k start store
 is_under_way() { [[ -n $(find b/secrets -type f -size +60k 2>/dev/null) ]]; }
