@@ -83,6 +83,14 @@ for_path 17/again '--no-g --inplace'
 for_path 17/again 'rm -rf 17'
 [[ ! -e 17/again && $(stat -c %s b/cases/17/again/image) == 2097152 ]]
 
+# The cluster has a file with the name of the source, and the source has that file too.
+mkdir 21
+echo cover | tee 21/21 >a/cases/21
+echo proof >21/proof
+sync a/cases/21
+for_path 21 'admin hold cases'
+fails 'Not a directory' for_path 21 'rm -rf 17'
+
 # The source is a link to another disk.
 ln -s original 20
 for_path 20 --delete
