@@ -28,7 +28,7 @@ use std::thread;
 use std::time::Duration;
 
 use bftfs_fs::behind::Rescue;
-use bftfs_net::text::shown;
+use bftfs_net::text::plain;
 use parking_lot::Mutex;
 use serde::Serialize;
 use tracing::{error, warn};
@@ -134,7 +134,7 @@ fn work(places: &RescuePlaces, jobs: &Receiver<Job>, status: &Mutex<RescueStatus
     let note = |loss: &Loss, directory: &Path| {
         warn!("the lost changes of {} are saved in {directory:?}", loss.name());
         let mut status = status.lock();
-        status.directories.push(shown(directory.as_os_str().as_encoded_bytes()));
+        status.directories.push(plain(directory.as_os_str().as_encoded_bytes()));
         status.unsaved -= 1;
     };
     // Only the first failures of each are logged.

@@ -9,7 +9,7 @@ use anyhow::{Context, anyhow, bail};
 use bftfs_client::Replicas;
 use bftfs_fs::behind::BehindSettings;
 use bftfs_fs::{Call, Credentials, Errno, FileSystem, Operation, Response};
-use bftfs_net::text::shown;
+use bftfs_net::text::plain;
 use bftfs_net::{AnswerCache, ClientHandle, ClusterFile, Durability, Identity};
 use bftfs_ops::Desk;
 use bftfs_proto::client;
@@ -303,7 +303,7 @@ impl Mount {
         let mount = OperatedMount {
             facts: MountFacts {
                 cluster: self.cluster.name.clone(),
-                mountpoint: shown(self.mountpoint.as_os_str().as_encoded_bytes()),
+                mountpoint: plain(self.mountpoint.as_os_str().as_encoded_bytes()),
                 mode: self.mode.to_string(),
                 durability: self.cluster.durability.name(),
             },

@@ -5,7 +5,7 @@ use std::fmt;
 use std::os::unix::ffi::OsStrExt as _;
 
 use bftfs_fs::history::{FOR_EVER, History, RetainedDirectory, Schedule};
-use bftfs_net::text::shown;
+use bftfs_net::text::plain;
 use bftfs_proto::types::Wall;
 use serde::{Deserialize, Serialize};
 
@@ -49,7 +49,7 @@ pub struct ScheduleReport {
 /// A retained directory.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct RetainedReport {
-    /// With the escapes of [`shown`].
+    /// With the escapes of [`plain`].
     name: String,
     period: String,
     /// `None` if it never ends.
@@ -69,7 +69,7 @@ impl HistoryReport {
             late: schedule.is_late(now),
         };
         let retained = |directory: &RetainedDirectory| RetainedReport {
-            name: shown(&directory.name),
+            name: plain(&directory.name),
             period: HistoryPeriod(directory.period_secs).to_string(),
             period_secs: Some(directory.period_secs).filter(|&secs| secs != FOR_EVER),
         };

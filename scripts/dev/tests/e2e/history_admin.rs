@@ -333,6 +333,20 @@ fn all_who_erase_a_file_learn_what_keeps_it() {
 }
 
 #[test]
+fn json_has_ordinary_names_as_they_are() {
+    on_a_mount(
+        r#"
+        name=$'a\xe3\x80\x80b\xe2\x80\x8cc\xe2\x80\xafd'
+        admin retain "$name" --for 1d; admin hold "$name"; admin set dev --subtree "$name"
+        [[ $(admin retained --json) == *"\"path\":\"/$name\""*"\"name\":\"$name\""* ]]
+        [[ $(admin list --json) == *"\"subtree_path\":\"/$name\""* ]]
+        admin snapshot take s
+        [[ $(admin receipt s / --out "$name" --json) == *"\"out\":\"$name\""* ]]
+        "#,
+    );
+}
+
+#[test]
 fn names_stay_text_and_distinct() {
     on_a_mount(
         r#"

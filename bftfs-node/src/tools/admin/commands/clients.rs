@@ -87,7 +87,7 @@ fn to_json(session: &Session, known: &KnownClient, paths: &Paths) -> Value {
         "key": key,
         "revoked": client.rule.is_none(),
         "rule": client.rule,
-        "subtree_path": path.map(|path| format!("/{}", text::shown(path))),
+        "subtree_path": path.map(|path| format!("/{}", text::plain(path))),
         "only_in_cluster_file": listed_only,
     })
 }

@@ -21,7 +21,7 @@ use serde_json::json;
 
 use crate::tools::admin::connection::Session;
 use crate::tools::admin::connection::past::{Names, Past, absent, refuse_link};
-use crate::tools::text::shown;
+use crate::tools::text::{plain, shown};
 use format::{Lists, NAMESPACE, STATEMENT};
 
 /// What a schedule appends to its name.
@@ -139,7 +139,7 @@ impl Receipt {
 
     /// The receipt gets its name only when it is whole, signed and durable.
     fn make(&self, past: Past<'_>, out: &Path, as_json: bool) -> anyhow::Result<()> {
-        let (top, place) = (self.top(past)?, shown(out.as_os_str().as_encoded_bytes()));
+        let (top, place) = (self.top(past)?, plain(out.as_os_str().as_encoded_bytes()));
         ensure!(out.symlink_metadata().is_err(), "{place} exists: give --out a new directory");
         let cannot_write = || format!("cannot write {place}");
         let whole = std::path::absolute(out).with_context(cannot_write)?;

@@ -87,7 +87,7 @@ pub(super) fn list_retained(session: &Session, as_json: bool) -> anyhow::Result<
         lines.push(words.join(", "));
         let mut holds = Vec::new();
         for hold in retention.holds.iter().filter(|hold| hold.top == directory.ino) {
-            let (path, since) = (text::shown(&hold.path), date(hold.since));
+            let (path, since) = (text::plain(&hold.path), date(hold.since));
             lines.push(format!("    {} on hold since {since}", quoted_path(&hold.path)));
             holds.push(json!({ "path": format!("/{path}"), "since": since }));
         }
