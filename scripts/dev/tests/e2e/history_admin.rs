@@ -347,6 +347,18 @@ fn json_has_ordinary_names_as_they_are() {
 }
 
 #[test]
+fn a_set_without_a_change_withdraws_nothing() {
+    on_a_mount(
+        r#"
+        admin set dev --admin; admin guard; admin approvals 2
+        fails recorded admin set dev --read-only
+        admin set dev; admin set dev --out dev.toml; [[ -s dev.toml ]]
+        [[ $(admin approvals) == *read-only* ]]
+        "#,
+    );
+}
+
+#[test]
 fn names_stay_text_and_distinct() {
     on_a_mount(
         r#"

@@ -151,7 +151,9 @@ fn corrects(sent: &AdminRequest, earlier: &AdminRequest) -> bool {
     } else {
         &sent.change
     };
-    earlier.administrator == sent.administrator && is_rival_among(|_| true, &earlier.change, change)
+    earlier.administrator == sent.administrator
+        && !matches!(earlier.change, Operation::RaiseLevel { .. })
+        && is_rival_among(|_| true, &earlier.change, change)
 }
 
 /// The replicas end no request for one that asks for the present state.
@@ -229,4 +231,21 @@ pub(super) fn warn(slip: &Slip, requested: Option<&Requested>) {
     let withdraw = |it: &Requested| format!("`bftfs-node admin withdraw {}`", it.change);
     let undo = requested.map_or_else(|| slip.undo.clone(), withdraw);
     eprintln!("warning: {}. To undo this, run {undo}", slip.what);
+}
+
+#[cfg(test)]
+mod tests {
+    use bftfs_proto::types::ClientId;
+
+    use super::*;
+
+    #[test]
+    fn the_approval_of_a_level_is_never_corrected() {
+        let own =
+            |change| AdminRequest { administrator: ClientId(1), change, until: Time::default() };
+        let [a, b] = [1, 2].map(|needed| own(Operation::SetApprovals { needed }));
+        assert!(corrects(&a, &b));
+        let [present, next] = [4, 5].map(|level| own(Operation::RaiseLevel { level }));
+        assert!(!corrects(&present, &next));
+    }
 }

@@ -202,13 +202,17 @@ pub(super) fn set(session: &Session, set: &Set) -> anyhow::Result<()> {
     }
     let pinned = session.file.clients.get(&id).map(|member| member.key);
     let key = client.key.or(pinned).filter(|_| certificate.is_some() || out.is_some());
-    if let Some(key) = key.filter(|_| client == known.client && known.listed_only) {
-        // A record for it would need approvals.
-        println!(
-            "{}\n{}",
-            shown(&known, &Paths::new()),
-            hand_out(session, id, &client.name, key, out)?
-        );
+    // A new record would need approvals, and asking for the present one would withdraw a request.
+    let only_shows = if known.listed_only {
+        key.is_some()
+    } else {
+        set.rule.is_empty() && certificate.is_none()
+    };
+    if only_shows && client == known.client {
+        let paths = session.paths([&client])?;
+        let handout = key.map(|key| hand_out(session, id, &client.name, key, out)).transpose()?;
+        println!("{}", shown(&known, &paths));
+        handout.iter().for_each(|handout| println!("{handout}"));
         return Ok(());
     }
     change_client(session, id, client, key, certificate, out)

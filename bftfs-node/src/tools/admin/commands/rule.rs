@@ -43,6 +43,14 @@ pub(super) struct RuleOptions {
 }
 
 impl RuleOptions {
+    pub(super) fn is_empty(&self) -> bool {
+        !(self.read_only || self.read_write || self.admin || self.no_admin)
+            && self.subtree.is_none()
+            && self.uids.is_none()
+            && self.gids.is_none()
+            && self.squash.is_none()
+    }
+
     /// Whether the options describe a complete rule, without relying on defaults.
     pub(super) fn is_whole(&self) -> bool {
         (self.read_only || self.read_write)
