@@ -313,6 +313,21 @@ fn asking_for_the_present_state_ends_an_own_request_about_the_same_thing() {
 }
 
 #[test]
+fn asking_for_the_present_address_of_a_replica_ends_an_own_request() {
+    with_cluster(4, |lab| {
+        run(lab, "set dev --admin")?;
+        run(lab, "approvals 2")?;
+        let all = json_of(lab, "replica list")?;
+        let set = format!("replica set 0 --address {}", all[0]["address"].as_str().context("it")?);
+        run_as(lab, "admin", "replica set 0 --address 127.0.0.1:4999 --unchecked", REQUESTED)?;
+        has(&run(lab, &set)?, &["your earlier request, which is withdrawn"]);
+        assert_eq!(json_of(lab, "approvals")?["changes"], json!([]));
+        has(&run_as(lab, "admin", &set, REFUSED)?, &["this key and address already"]);
+        Ok(())
+    });
+}
+
+#[test]
 fn all_who_erase_a_file_learn_what_keeps_it() {
     on_a_mount(
         r#"
@@ -354,6 +369,20 @@ fn a_set_without_a_change_withdraws_nothing() {
         fails recorded admin set dev --read-only
         admin set dev; admin set dev --out dev.toml; [[ -s dev.toml ]]
         [[ $(admin approvals) == *read-only* ]]
+        "#,
+    );
+}
+
+#[test]
+fn a_hold_corrects_the_release_of_another_name_of_the_file() {
+    on_a_mount(
+        r#"
+        admin retain cases --for 7y; touch m/cases/{f,g}; ln m/cases/{f,twin}; sync m/cases
+        admin hold cases/f; admin hold cases/g
+        admin set dev --admin; admin guard; admin approvals 2
+        for name in twin g; do fails recorded admin release cases/$name; done
+        admin hold cases/f
+        said=$(admin approvals); [[ $said == */cases/g* && $said != *twin* ]]
         "#,
     );
 }

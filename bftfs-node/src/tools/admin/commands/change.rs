@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use bftfs_fs::approvals::{ASKERS_MAX, WAITING_BYTES_MAX, WAITING_MAX, is_rival_among};
+use bftfs_fs::history::HistoryChange::{Hold, Release};
 use bftfs_fs::{
     AdminRequest, Call, Credentials, Errno, Operation, Outcome, RegisteredClient, Response, Time,
 };
@@ -87,7 +88,9 @@ fn change(session: &Session, change: &Operation) -> anyhow::Result<Outcome> {
     let sent =
         AdminRequest { administrator: session.id, change: change.clone(), until: Time::default() };
     let others: Vec<_> = before.waiting.iter().filter(|it| !is_same(it, &sent)).collect();
-    let corrected: Vec<_> = others.iter().copied().filter(|it| corrects(&sent, it)).collect();
+    let is_corrected =
+        |it: &&AdminRequest| corrects(&sent, it) || is_same_hold(session, change, it);
+    let corrected: Vec<_> = others.iter().copied().filter(is_corrected).collect();
     let response = match session.send(change.clone())? {
         Err(Errno::E2BIG) => bail!(
             "your request was not recorded: an administrator can have {WAITING_MAX} waiting, \
@@ -154,6 +157,26 @@ fn corrects(sent: &AdminRequest, earlier: &AdminRequest) -> bool {
     earlier.administrator == sent.administrator
         && !matches!(earlier.change, Operation::RaiseLevel { .. })
         && is_rival_among(|_| true, &earlier.change, change)
+}
+
+/// Whether a change and an own request are about the hold of one file, under any of its names.
+fn is_same_hold(session: &Session, change: &Operation, earlier: &AdminRequest) -> bool {
+    let file = |change: &Operation| {
+        let Operation::ChangeHistory(Hold { path } | Release { path }) = change else {
+            return None;
+        };
+        session.inode(path)
+    };
+    earlier.administrator == session.id
+        && file(change).is_some_and(|ino| file(&earlier.change) == Some(ino))
+}
+
+/// For a present state that cannot be asked for. Returns whether it corrects a request.
+pub(super) fn correct(session: &Session, change: Operation) -> anyhow::Result<bool> {
+    let present = AdminRequest { administrator: session.id, change, until: Time::default() };
+    let all = session.requests()?;
+    let corrected: Vec<_> = all.waiting.iter().filter(|it| corrects(&present, it)).collect();
+    withdraw_corrected(session, &corrected).map(|()| !corrected.is_empty())
 }
 
 /// The replicas end no request for one that asks for the present state.

@@ -21,7 +21,7 @@ use bftfs_proto::types::{Principal, ReplicaId};
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
-use super::change::request;
+use super::change::{correct, request};
 use super::copies;
 use crate::tools::admin::connection::replicas::Agreed;
 use crate::tools::admin::connection::{NO_ADMINISTRATOR, Session};
@@ -228,7 +228,12 @@ fn set_replica(session: &Session, change: &Change) -> anyhow::Result<()> {
     let place = change.address.as_ref();
     let new = ReplicaMember { key, address: place.map_or(known.address, |it| it.address) };
     advise(place, replica);
-    ensure!(new != known, "replica {replica} has this key and address already");
+    if new == known {
+        let (key, address) = (Some(key), new.address);
+        let present = Operation::SetReplica { replica, key, address, former: key };
+        ensure!(correct(session, present)?, "replica {replica} has this key and address already");
+        return Ok(());
+    }
     check(&file, replica, new)?;
     check_awaited(awaited.filter(|awaited| *awaited != replica))?;
     if !change.unchecked {

@@ -5,6 +5,7 @@ use bftfs_fs::history::{
     AUTHOR_RUNS_PAGE, AuthorRun, History, HistoryQuestion, Reservation, Retention,
 };
 use bftfs_fs::{Errno, Ino, Operation, Outcome, Response};
+use bytes::Bytes;
 
 use super::{NO_ADMINISTRATOR, Session};
 
@@ -30,6 +31,12 @@ impl Session {
             Err(errno) => bail!("cannot list the options and holds: {errno}"),
             Ok(_) => bail!("the replicas sent an unexpected reply"),
         }
+    }
+
+    /// The file with this path in a retained directory, if it can be found.
+    pub(crate) fn inode(&self, path: &Bytes) -> Option<Ino> {
+        let found = self.send(Operation::AskHistory(HistoryQuestion::Find { path: path.clone() }));
+        if let Ok(Ok(Response::Attributes(file))) = found { Some(file.ino) } else { None }
     }
 
     pub(crate) fn reservations(&self) -> anyhow::Result<Vec<Reservation>> {
