@@ -106,6 +106,25 @@ fn a_receipt_in_a_retained_directory_is_whole_or_leaves_nothing() {
 }
 
 #[test]
+fn a_receipt_that_ran_out_of_room_for_its_names_is_finished_later() {
+    on_a_mount(
+        r#"
+        admin retain kept --for 7y --append-only; mkdir m/tree m/kept/other; seq 9 >m/tree/file
+        touch m/kept/other/notes; sync m/tree; admin snapshot take s
+        ssh-keygen -q -t ed25519 -N '' -f key; echo "east $(<key.pub)" >signers
+        sign() { admin receipt s $1 --out m/kept/$2 --signer east --sign key; }
+        admin reserve kept --bytes 1M --memory 2500; fails 'No space' sign tree r
+        [[ -n $(ls m/kept/r) && ! -e m/kept/r/statement ]]; first=$said
+        admin reserve kept --remove; before=$(ls m/kept/*)
+        fails 'give --out a new' sign / r; fails 'give --out a new' sign tree other
+        [[ $(ls m/kept/*) == "$before" ]]
+        sign tree r; bftfs-check-receipt signers 1 $id m/kept/r m/tree
+        [[ $first == *'repeat this'* ]]; fails exists sign tree r
+        "#,
+    );
+}
+
+#[test]
 fn a_diff_lists_what_was_added_removed_and_changed() {
     on_a_mount(
         r#"

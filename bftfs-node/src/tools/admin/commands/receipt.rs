@@ -5,7 +5,7 @@ mod reading;
 
 use std::env::temp_dir;
 use std::fs::{self, File, Permissions};
-use std::io::{self, Write as _};
+use std::io::{self, BufReader, Read as _, Write as _};
 use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
@@ -140,7 +140,6 @@ impl Receipt {
     /// The receipt gets its name only when it is whole, signed and durable.
     fn make(&self, past: Past<'_>, out: &Path, as_json: bool) -> anyhow::Result<()> {
         let (top, place) = (self.top(past)?, plain(out.as_os_str().as_encoded_bytes()));
-        ensure!(out.symlink_metadata().is_err(), "{place} exists: give --out a new directory");
         let cannot_write = || format!("cannot write {place}");
         let whole = std::path::absolute(out).with_context(cannot_write)?;
         let parent = whole.parent().with_context(cannot_write)?;
@@ -149,6 +148,12 @@ impl Receipt {
         }
         // There, a draft may be impossible to rename or remove.
         let is_retained = getxattr(parent, RETENTION_XATTR, &mut [0_u8; 0]).is_ok();
+        let is_unfinished = || {
+            let is_directory = out.symlink_metadata().is_ok_and(|it| it.is_dir());
+            is_retained && is_directory && out.join(STATEMENT).symlink_metadata().is_err()
+        };
+        let exists = || format!("{place} exists: give --out a new directory");
+        ensure!(out.symlink_metadata().is_err() || is_unfinished(), exists());
         let (beside, mode) = if is_retained { (&*temp_dir(), 0o700) } else { (parent, 0o777) };
         let mut draft = tempfile::Builder::new()
             .prefix(".unfinished-receipt-")
@@ -164,13 +169,19 @@ impl Receipt {
                 .with_context(|| format!("cannot sign with {}", key.display()))?;
         }
         let sync = |directory: &Path| File::open(directory)?.sync_all();
+        if is_unfinished() {
+            ensure!(is_part(out, draft.path()).with_context(cannot_write)?, exists());
+        }
         let moved = if is_retained {
             copy(draft.path(), parent, out).and_then(|()| sync(out))
         } else {
             sync(draft.path()).and_then(|()| fs::rename(draft.path(), out))
         };
         draft.disable_cleanup(moved.is_ok() && !is_retained);
-        moved.and_then(|()| sync(parent)).with_context(cannot_write)?;
+        moved.and_then(|()| sync(parent)).with_context(|| {
+            let advice = if is_unfinished() { " in full (repeat this to finish it)" } else { "" };
+            cannot_write() + advice
+        })?;
         if as_json {
             let made = json!({
                 "out": place,
@@ -193,19 +204,35 @@ impl Receipt {
     }
 }
 
+/// Whether `out` has only files of the draft, with the same bytes.
+fn is_part(out: &Path, draft: &Path) -> io::Result<bool> {
+    let bytes = |path| File::open(path).map(|file| BufReader::new(file).bytes().map(Result::ok));
+    for entry in fs::read_dir(out)? {
+        let entry = entry?;
+        let own = draft.join(entry.file_name());
+        if !(entry.file_type()?.is_file() && own.exists() && bytes(own)?.eq(bytes(entry.path())?)) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
 /// Nothing gets a name in `parent` before all is stored there. The statement comes last, since it
-/// marks a whole receipt.
+/// marks a whole receipt. Files that `out` has already are left out.
 fn copy(draft: &Path, parent: &Path, out: &Path) -> io::Result<()> {
     let mut files = Vec::new();
     for entry in fs::read_dir(draft)? {
         let (name, flags) = (entry?.file_name(), OFlags::TMPFILE | OFlags::WRONLY);
+        if out.join(&name).exists() {
+            continue;
+        }
         let mut file = File::from(open(parent, flags, 0o666.into())?);
         io::copy(&mut File::open(draft.join(&name))?, &mut file)?;
         file.sync_all()?;
         files.push((name, file));
     }
     files.sort_by_key(|(name, _)| name == STATEMENT);
-    fs::create_dir(out)?;
+    fs::create_dir_all(out)?;
     files.iter().try_for_each(|(name, file)| {
         let unnamed = format!("/proc/self/fd/{}", file.as_raw_fd());
         Ok(linkat(CWD, unnamed, CWD, out.join(name), AtFlags::SYMLINK_FOLLOW)?)
