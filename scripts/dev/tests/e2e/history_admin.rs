@@ -270,9 +270,10 @@ fn a_symbolic_link_is_not_taken_for_its_target() {
         r#"
         admin retain cases --for 7y; mkdir m/cases/17; ln -s 17 m/cases/now
         admin snapshot take s
-        for command in hold authors 'snapshot diff s s'; do
+        for command in hold 'snapshot diff s s'; do
             fails '/cases/now is a symbolic link' admin $command cases/now/
         done
+        said=$(admin authors cases/now 2>&1); [[ $said == *'symbolic link'*'/cases/now 0 0 made'* ]]
         [[ $(admin retained) != *hold* ]]
         fails 'no hold of its own' admin release cases/now
         [[ $(admin erase cases/now 2>&1) == *'its target is not erased'* ]]
@@ -383,6 +384,18 @@ fn a_hold_corrects_the_release_of_another_name_of_the_file() {
         for name in twin g; do fails recorded admin release cases/$name; done
         admin hold cases/f
         said=$(admin approvals); [[ $said == */cases/g* && $said != *twin* ]]
+        "#,
+    );
+}
+
+#[test]
+fn a_diff_shows_that_a_path_became_a_link() {
+    on_a_mount(
+        r#"
+        echo text >m/conf; sync m; admin snapshot take file
+        ln -sf other m/conf; ln -s other m/new; sync m; admin snapshot take link
+        [[ $(admin snapshot diff file link conf) == 'M ./conf' ]]
+        [[ $(admin snapshot diff link file new) == '- ./new' ]]
         "#,
     );
 }

@@ -40,7 +40,9 @@ pub(super) fn authors(
     as_json: bool,
 ) -> anyhow::Result<()> {
     let (snapshot, file) = find_authored(session, path, snapshot)?;
-    refuse_link(&file, &[b"/", path].concat())?;
+    if let Err(link) = refuse_link(&file, &[b"/", path].concat()) {
+        eprintln!("warning: {link}");
+    }
     let is_closed = |it: &io::Error| it.kind() == io::ErrorKind::BrokenPipe;
     let walk = Walk::new(Tree::OnDemand(session, snapshot), path, Some(file));
     match print_authors(session, walk, snapshot, as_json) {

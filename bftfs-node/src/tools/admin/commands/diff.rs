@@ -53,8 +53,10 @@ pub(super) fn diff(session: &Session, diff: &Diff, as_json: bool) -> anyhow::Res
         eprintln!("{TOO_EARLY}");
     }
     let is_tree = tops.iter().flatten().any(|top| directory(top).is_some());
-    if !is_tree {
-        tops.iter().flatten().try_for_each(|top| refuse_link(top, &diff.path.absolute()))?;
+    if let [Some(old), Some(new)] = &tops
+        && old.kind == new.kind
+    {
+        refuse_link(new, &diff.path.absolute())?;
     }
     let name = if is_tree { b".".to_vec() } else { diff.path.last() };
     let walks = [0, 1].map(|side| Walk::new(Tree::Whole(both[side]), &name, tops[side]));
