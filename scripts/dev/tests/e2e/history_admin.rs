@@ -401,6 +401,18 @@ fn a_diff_shows_that_a_path_became_a_link() {
 }
 
 #[test]
+fn erase_finds_an_earlier_file_after_its_directory_was_renamed() {
+    on_a_mount(
+        r#"
+        admin retain cases --for 7y --grace 1h; mkdir m/cases/in; echo private >m/cases/in/scan
+        admin snapshot take monday; echo private >m/cases/in/new; mv m/cases/in/{new,scan}
+        mv m/cases/{in,filed}; sync m
+        [[ $(admin erase cases/filed/scan) == *'an earlier file with this path: monday' ]]
+        "#,
+    );
+}
+
+#[test]
 fn names_stay_text_and_distinct() {
     on_a_mount(
         r#"

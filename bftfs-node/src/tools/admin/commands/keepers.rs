@@ -63,8 +63,17 @@ pub(super) fn snapshots(session: &Session, path: &Bytes, ino: Ino) -> Vec<String
         let Response::Snapshots(same) = answer else { bail!(UNEXPECTED) };
         name("these snapshots still have it", same.iter().map(|it| it.1.as_str()).collect());
         let history = session.history()?;
-        let earlier = find_in_all(session, &history, path)?.into_iter().filter(|it| it.1 != ino);
-        let earlier = earlier.map(|(past, _)| past.snapshot.name.as_str()).collect();
+        let mut earlier = find_in_all(session, &history, ROOT, path)?;
+        // Its directory may have had another path.
+        if let Some(slash) = path.iter().rposition(|&byte| byte == b'/')
+            && let Some(parent) = session.inode(&path.slice(..slash))
+        {
+            earlier.extend(find_in_all(session, &history, parent, &path.slice(slash + 1..))?);
+        }
+        earlier.retain(|it| it.1 != ino);
+        earlier.sort_by_key(|(past, _)| past.snapshot.number);
+        earlier.dedup_by_key(|(past, _)| past.snapshot.number);
+        let earlier = earlier.iter().map(|(past, _)| past.snapshot.name.as_str()).collect();
         name("these snapshots have an earlier file with this path", earlier);
         Ok(())
     };

@@ -137,13 +137,14 @@ pub(crate) fn refuse_link(file: &Attributes, path: &[u8]) -> anyhow::Result<()> 
     Ok(())
 }
 
-/// The snapshots that have this path, each with its file. All are asked at once.
+/// The snapshots that have this path below `top`, each with its file. All are asked at once.
 pub(crate) fn find_in_all<'a>(
     session: &'a Session,
     history: &'a History,
+    top: Ino,
     path: &Bytes,
 ) -> anyhow::Result<Vec<(Past<'a>, Ino)>> {
-    let tops = history.snapshots.iter().map(|snapshot| (Past { session, snapshot }, ROOT));
+    let tops = history.snapshots.iter().map(|snapshot| (Past { session, snapshot }, top));
     path.split(|&byte| byte == b'/').try_fold(tops.collect(), |above: Vec<_>, name| {
         let ask = |(past, parent): (Past<'a>, Ino)| {
             (past, past.start(Operation::Lookup { parent, name: path.slice_ref(name) }))
