@@ -413,6 +413,18 @@ fn erase_finds_an_earlier_file_after_its_directory_was_renamed() {
 }
 
 #[test]
+fn the_list_of_approvals_searches_no_large_tree_for_links() {
+    on_a_mount(
+        r#"
+        admin retain cases --for 7y; mkdir m/cases/many; touch m/cases/scan m/cases/many/{1..256}
+        ln m/cases/{scan,many/twin}; sync m; admin set dev --admin; admin approvals 2
+        fails /cases/many/twin admin erase cases/scan
+        said=$(admin approvals); [[ $said == *'2 names'*'find -inum'* && $said != *twin* ]]
+        "#,
+    );
+}
+
+#[test]
 fn names_stay_text_and_distinct() {
     on_a_mount(
         r#"

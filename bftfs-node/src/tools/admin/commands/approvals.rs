@@ -22,6 +22,8 @@ use crate::tools::admin::wording::slips::Slip;
 
 /// The length of a request's number, which is a digest in hexadecimal.
 const NUMBER_DIGITS: usize = 2 * size_of::<Digest>();
+/// How far the list searches for the hard links of a file that is to be erased.
+const SEARCHED_NAMES_MAX: u64 = 256;
 
 #[derive(Args)]
 #[group(multiple = false)]
@@ -40,7 +42,7 @@ pub(super) struct Withdraw {
 /// What an approver should know of a change.
 fn warnings(session: &Session, all: &Requests, review: &Review, change: &Operation) -> Vec<String> {
     if let Operation::ChangeHistory(HistoryChange::Erase { path, ino }) = change {
-        let links = keepers::links(session, path, *ino);
+        let links = keepers::links(session, path, *ino, SEARCHED_NAMES_MAX);
         return links.into_iter().chain(keepers::snapshots(session, path, *ino)).collect();
     }
     Slip::of_change(review, change, all).into_iter().map(|it| it.what).collect()

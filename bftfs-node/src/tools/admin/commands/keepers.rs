@@ -18,8 +18,9 @@ fn ask(session: &Session, operation: Operation) -> anyhow::Result<Attributes> {
     Ok(file)
 }
 
-/// A line about its other names, or its target. It is for a path that is not erased yet.
-pub(super) fn links(session: &Session, path: &Bytes, ino: Ino) -> Option<String> {
+/// A line about its other names, or its target. It is for a path that is not erased yet. The
+/// search lists at most `budget` names.
+pub(super) fn links(session: &Session, path: &Bytes, ino: Ino, mut budget: u64) -> Option<String> {
     let file = ask(session, Operation::Getattr { ino }).ok()?;
     if file.kind == FileType::Symlink {
         return Some("this is a symbolic link, and its target is not erased".into());
@@ -36,7 +37,8 @@ pub(super) fn links(session: &Session, path: &Bytes, ino: Ino) -> Option<String>
         while others.len() < LINKS_MAX.min(count - 1) as usize
             && let Some(Visit { path: other, file }) = walk.step()?
         {
-            if directory(&file).is_some() {
+            if directory(&file).is_some() && file.size <= budget {
+                budget -= file.size;
                 walk.enter(&file, None)?;
             } else if file.ino == ino && other != *path {
                 others.push(quoted_path(&other));

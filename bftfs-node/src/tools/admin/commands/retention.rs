@@ -61,7 +61,7 @@ fn found(session: &Session, path: &Bytes) -> anyhow::Result<Attributes> {
 pub(super) fn erase(session: &Session, path: &Bytes, approved: Option<Ino>) -> anyhow::Result<()> {
     let ino = approved.map_or_else(|| found(session, path).map(|file| file.ino), Ok)?;
     let warn = |line: &String| eprintln!("warning: {line}");
-    keepers::links(session, path, ino).iter().for_each(warn);
+    keepers::links(session, path, ino, u64::MAX).iter().for_each(warn);
     let done = change_history(session, &HistoryChange::Erase { path: path.clone(), ino });
     if done.as_ref().is_err_and(anyhow::Error::is::<Requested>) {
         keepers::snapshots(session, path, ino).iter().for_each(warn);
