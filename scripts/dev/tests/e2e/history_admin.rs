@@ -438,6 +438,7 @@ fn names_stay_text_and_distinct() {
             [[ $(admin retained --json) == *"\"path\":\"/$json\""* ]]
         done
         fails 'subtree \x1b: \x1b: ' admin set dev --subtree $'\e'
+        fails 'the key \x1b: ' admin receipt s / --out r --signer east --sign $'\e'
         admin set dev --subtree é$'\xe9'
         [[ $(admin list --json) == *'"subtree_path":"/é\\xe9"'* ]]
         "#,

@@ -63,10 +63,14 @@ fn signer(name: &str) -> anyhow::Result<String> {
     Ok(name.to_owned())
 }
 
+fn shown_path(path: &Path) -> String {
+    plain(path.as_os_str().as_encoded_bytes())
+}
+
 pub(super) fn receipt(session: &Session, receipt: &Receipt, as_json: bool) -> anyhow::Result<()> {
     let history = session.history()?;
     if let Some(key) = &receipt.sign {
-        File::open(key).with_context(|| format!("cannot read the key {}", key.display()))?;
+        File::open(key).with_context(|| format!("cannot read the key {}", shown_path(key)))?;
     }
     if let Some(count) = receipt.latest {
         return latest_receipts(session, receipt, &history, count, as_json);
@@ -105,7 +109,7 @@ fn latest_receipts(
             receipt.make(past, &out, as_json)
         };
         if let Err(error) = done {
-            eprintln!("{}: {error:#}", out.display());
+            eprintln!("{}: {error:#}", shown_path(&out));
             failed += 1;
         }
     }
@@ -139,7 +143,7 @@ impl Receipt {
 
     /// The receipt gets its name only when it is whole, signed and durable.
     fn make(&self, past: Past<'_>, out: &Path, as_json: bool) -> anyhow::Result<()> {
-        let (top, place) = (self.top(past)?, plain(out.as_os_str().as_encoded_bytes()));
+        let (top, place) = (self.top(past)?, shown_path(out));
         let cannot_write = || format!("cannot write {place}");
         let whole = std::path::absolute(out).with_context(cannot_write)?;
         let parent = whole.parent().with_context(cannot_write)?;
@@ -166,7 +170,7 @@ impl Receipt {
         let digest = lists.finish(past.session.file.id, time, top.kind, &self.path.absolute())?;
         if let Some((key, signer)) = self.sign.as_ref().zip(self.signer.as_ref()) {
             sign(draft.path(), key, signer)
-                .with_context(|| format!("cannot sign with {}", key.display()))?;
+                .with_context(|| format!("cannot sign with {}", shown_path(key)))?;
         }
         let sync = |directory: &Path| File::open(directory)?.sync_all();
         if is_unfinished() {
