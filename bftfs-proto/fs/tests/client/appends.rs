@@ -162,6 +162,18 @@ fn a_logger_resumes_after_one_failed_append_and_still_hears_of_the_loss() {
 }
 
 #[test]
+fn a_failed_piece_of_a_large_append_tells_nobody_but_long_lines_resume() {
+    let (mut rig, file) = logger();
+    let long = || append(file, vec![b'x'; 256]);
+    rig.call(0, long()).unwrap();
+    rig.answer_held(&Err(Errno::ENOSPC));
+    rig.resume();
+    // The kernel turns the first error into a short count.
+    assert_eq!([long(), long()].map(|call| rig.call(0, call)), [EIO, EIO]);
+    rig.call(0, long()).unwrap();
+}
+
+#[test]
 fn neither_new_handles_nor_new_files_repeat_a_loss() {
     let (mut rig, file) = logger();
     lose(&mut rig, file);

@@ -163,7 +163,7 @@ impl Step<'_> {
             (_, Some((count @ 1.., attributes))) => Response::Written { count, attributes },
             (error, _) => {
                 if error == IO_ERROR && !job.is_cancelled {
-                    self.resume_appends(&job, writer, change.synced);
+                    self.resume_appends(&job, &change);
                 }
                 return self.end_job(&job, error);
             }
@@ -176,11 +176,17 @@ impl Step<'_> {
     }
 
     /// A change gives EIO. If it is an append, its program now knows of the losses so far.
-    fn resume_appends(&mut self, job: &Job, writer: Writer, synced: bool) {
+    fn resume_appends(&mut self, job: &Job, &Change { writer, synced, continues, .. }: &Change) {
         if self.behind.appends.is_on
             && let Operation::Write { append: true, .. } = job.call.operation
             && let Some(handle) = self.session.files.handles.get_mut(&writer.open)
         {
+            // If it was a later piece of a write, the program sees only a short count. That ends
+            // the write, so the next change is no such piece.
+            if continues {
+                handle.growth.piece_end = None;
+                return;
+            }
             handle.resumes_after = self.behind.losses(writer.ino);
             // Or the next one would be stored, and fail all the same.
             if synced {
