@@ -85,6 +85,10 @@ impl<C: Backend> Volume<C> {
             WriteTo::End => (0, true),
             WriteTo::Mapping(offset) => return self.write_mapping(&file, offset, data, call),
         };
+        // The kernel has these bytes in its pages, and only the reply can take them back.
+        if file.how.uses_pages {
+            self.connection().disable_async_append(file.open);
+        }
         let bytes_max = write_bytes_max(&file.who);
         let part = |at: usize| {
             let data = Bytes::copy_from_slice(&data[at..data.len().min(at + bytes_max)]);

@@ -144,6 +144,11 @@ impl<B> Connection<B> {
         self.shared.state.lock().files.enable_async_append();
     }
 
+    /// See [`FileClient::disable_async_append`].
+    pub fn disable_async_append(&self, open: OpenId) {
+        self.shared.state.lock().files.disable_async_append(open);
+    }
+
     /// See [`FileClient::has_async_append`].
     #[must_use]
     pub fn has_async_append(&self) -> bool {

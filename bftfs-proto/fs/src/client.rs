@@ -80,10 +80,16 @@ impl FileClient {
     /// From now on, a [`FileCall::Change`] that writes at the end of an undelegated file ends at
     /// once, with the attributes that it is expected to leave. This client's other calls on the
     /// file wait for it, as do a sync of the root and the release of locks that it held then. A
-    /// refusal is a write-back error. It fails one write with `append` through each handle. Further
-    /// appends wait for the replicas until one succeeds.
+    /// refusal is a write-back error. It fails the next write with `append` through each handle,
+    /// or two if the first may be a piece of a larger one. After a loss, the appends to each open
+    /// file wait for the replicas until one succeeds.
     pub fn enable_async_append(&mut self) {
         self.behind.appends.is_on = true;
+    }
+
+    /// Exempts a handle from [`Self::enable_async_append`].
+    pub fn disable_async_append(&mut self, open: OpenId) {
+        self.session.disable_async_append(open);
     }
 
     /// Whether [`Self::enable_async_append`] is in force.

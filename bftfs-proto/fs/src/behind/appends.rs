@@ -203,7 +203,7 @@ impl Appends {
 
 impl WriteBehind {
     /// Acknowledges a write at the end of a file that was last `seen` so. `None` if it is another
-    /// call, there is no room, or it follows a loss.
+    /// call or there is no room.
     pub(crate) fn append(
         &mut self,
         (now, time): (Mono, Time),
@@ -217,7 +217,7 @@ impl WriteBehind {
         let seen = Attributes { size, ..seen };
         let is_at_end = append || offset == seen.size;
         let fits = (1..=write_bytes_max(credentials)).contains(&data.len());
-        if !is_at_end || !fits || self.owns(ino) || self.lost.is_stalled(ino) {
+        if !is_at_end || !fits || self.owns(ino) {
             return None;
         }
         let (number, who) = (self.appends.last_number + 1, credentials.clone());

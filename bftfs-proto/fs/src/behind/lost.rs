@@ -31,8 +31,6 @@ pub(super) struct Lost {
     unseen: BTreeSet<Ino>,
     /// How often each file lost changes, whoever was told.
     counts: BTreeMap<Ino, u64>,
-    /// Those that have not grown at the replicas since. The root stands for all, until any has.
-    stalled: BTreeSet<Ino>,
 }
 
 impl Lost {
@@ -45,7 +43,6 @@ impl Lost {
         for ino in changed.into_iter().chain([ROOT]).collect::<BTreeSet<_>>() {
             self.untold.insert(ino);
             self.unseen.insert(ino);
-            self.stalled.insert(ino);
             *self.counts.entry(ino).or_default() += 1;
         }
     }
@@ -58,11 +55,6 @@ impl Lost {
     /// The same without a loss that nobody has asked about, which stays so.
     pub(super) fn count_seen(&self, ino: Ino) -> u64 {
         self.counts.get(&ino).map_or(0, |count| count - u64::from(self.is_unseen(ino)))
-    }
-
-    /// Whether an append has to wait for the replicas, because it would probably be lost too.
-    pub(super) fn is_stalled(&self, ino: Ino) -> bool {
-        self.stalled.contains(&ino) || self.stalled.contains(&ROOT)
     }
 
     pub(super) fn is_unseen(&self, ino: Ino) -> bool {
@@ -116,12 +108,6 @@ impl WriteBehind {
     pub fn is_void(&self, request: u64) -> bool {
         let submission = || self.requests.get(&request)?.1.submission();
         request <= self.void_until && submission().is_some_and(|it| changes(it, |_| true))
-    }
-
-    /// The replicas have taken a write at the end of a file, so appends return at once again.
-    pub(crate) fn note_stored(&mut self, ino: Ino) {
-        self.lost.stalled.remove(&ino);
-        self.lost.stalled.remove(&ROOT);
     }
 
     /// What would be lost if the mount ended now, for each delegated directory or appended file.

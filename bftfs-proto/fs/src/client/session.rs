@@ -187,6 +187,10 @@ impl Session {
         handle.is_some_and(|handle| self.locks.losses(handle.ino) > handle.lost_locks)
     }
 
+    pub(super) fn disable_async_append(&mut self, open: OpenId) {
+        self.files.handles.entry(open).and_modify(|handle| handle.awaits_appends = true);
+    }
+
     /// Whether a test has injected this fault.
     fn breaks(&self, fault: FileFault) -> bool {
         cfg!(feature = "faults") && self.fault == Some(fault)

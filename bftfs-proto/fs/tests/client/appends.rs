@@ -185,6 +185,8 @@ fn neither_new_handles_nor_new_files_repeat_a_loss() {
     // Another file may have room of its own.
     log_slowly(&mut rig, other, "a", true);
     log_slowly(&mut rig, again, "-", false);
+    let rotated = rig.create(0, ROOT, "rotated");
+    log_slowly(&mut rig, rotated, "-", false);
     log(&mut rig, other, "b");
     assert_eq!(rig.rescues.len(), 1);
 }

@@ -1,5 +1,8 @@
 //! Mounts with `-o async_append`.
 
+use std::io::ErrorKind;
+use std::os::unix::fs::FileExt as _;
+
 use bftfs_dev::MountMode;
 
 use crate::admin::admin;
@@ -59,5 +62,22 @@ fn loggers_share_a_retained_file_and_a_refused_append_is_saved() {
         admin(lab, &["retain", "audit", "--for", "1h"])?;
         bash(lab, LOGGERS)?;
         bash(lab, REFUSAL)
+    });
+}
+
+#[test]
+fn a_write_through_pages_waits_for_its_refusal() {
+    with_cluster(1, |lab| {
+        let saved = format!("--rescue-dir={}", lab.cluster.beside("saved").display());
+        let _a =
+            lab.mount_with("a", MountMode::Relatime, &["-oasync_append,page_cache", &saved])?;
+        admin(lab, &["retain", "audit", "--for", "1h"])?;
+        bash(lab, ": >a/audit/f")?;
+        let file = std::fs::File::options().write(true).open(lab.cluster.beside("a/audit/f"))?;
+        let _b = lab.mount("b", MountMode::Strict)?;
+        bash(lab, "echo first >>b/audit/f")?;
+        let refused = file.write_at(b"refused", 0).map_err(|error| error.kind());
+        anyhow::ensure!(refused == Err(ErrorKind::PermissionDenied), "{refused:?}");
+        Ok(())
     });
 }

@@ -10,7 +10,7 @@ use alloc::vec::Vec;
 
 use bftfs_proto::client::Failure;
 
-use crate::attributes::Ino;
+use crate::attributes::{Ino, ROOT};
 use crate::client::calls::{FileCall, OpenId};
 use crate::client::faults::FileFault;
 use crate::operation::{Operation, RenameMode, Response};
@@ -52,7 +52,11 @@ impl Step<'_> {
         }
         let (files, now) = (&self.session.files, (self.session.now, self.session.time()));
         let handle = files.handles.get(&change.writer.open).filter(|handle| handle.writes)?;
-        let seen = files.open.get(&handle.ino)?.seen?;
+        let file = files.open.get(&handle.ino)?;
+        if handle.awaits_appends || file.grew_after < self.behind.losses(ROOT) {
+            return None;
+        }
+        let seen = file.seen?;
         self.behind.append(now, &job.call, seen, &|key| self.cache.encoded(key))
     }
 

@@ -58,6 +58,9 @@ pub(super) struct OpenFile {
     pub(super) seen: Option<Attributes>,
     /// The changes through its handles.
     pub(super) changes: u64,
+    /// How many losses all files had when it last grew at the replicas. After a further one, its
+    /// appends wait: they would probably be lost too.
+    pub(super) grew_after: u64,
 }
 
 /// An open file or directory.
@@ -74,6 +77,8 @@ pub(super) struct Handle {
     pub(super) reported: u64,
     /// The losses that a failed append through it has reported. They stop no further append.
     pub(super) resumes_after: u64,
+    /// Its appends always wait for the replicas.
+    pub(super) awaits_appends: bool,
     /// How often the file had lost its locks when it was opened.
     pub(super) lost_locks: u64,
     /// A synchronous change or a mapping met an error, and no fsync has reported that.
@@ -222,6 +227,7 @@ impl Step<'_> {
             growth: Growth::default(),
             reported: self.behind.losses(ino),
             resumes_after: 0,
+            awaits_appends: false,
             lost_locks: self.session.locks.losses(ino),
             has_error: false,
         };

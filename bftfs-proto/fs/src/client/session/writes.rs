@@ -139,8 +139,9 @@ impl Step<'_> {
                         && job.has_waited
                         && *count > 0
                         && (append || offset.saturating_add((*count).into()) == attributes.size)
+                        && let Some(file) = self.session.files.open.get_mut(&writer.ino)
                     {
-                        self.behind.note_stored(writer.ino);
+                        file.grew_after = writer.all_losses;
                     }
                     *count = count.saturating_add(written.map_or(0, |(before, _)| before));
                     change.written = Some((*count, *attributes));
