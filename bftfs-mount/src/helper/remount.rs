@@ -5,10 +5,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
+use std::fs;
 use std::os::unix::ffi::OsStrExt as _;
-use std::path::absolute;
+use std::path::{Path, absolute};
 
 use anyhow::{Context as _, Result, ensure};
+use bftfs_ops::log::complain;
 use clap::{FromArgMatches as _, Parser as _};
 use rustix::mount::MountFlags;
 
@@ -20,72 +22,118 @@ use crate::session::Mode;
 use crate::{files_in_use, mountpoint};
 
 /// Gives a mount these flags, unless other options among the `arguments` of mount(8) differ from
-/// its own.
+/// its own. Those that are omitted stay.
 ///
 /// # Errors
-/// If they differ or are wrong, only `ro` has taken effect. Or the error of the system.
-pub fn remount(arguments: Vec<OsString>, flags: MountFlags) -> Result<()> {
+/// If they differ or are wrong, only `ro` has taken effect, or `rw` on a mount that began so. Or
+/// the error of the system.
+pub fn remount(arguments: Vec<OsString>, mut flags: MountFlags) -> Result<()> {
     let helper = HelperCli::try_parse_from(arguments)?;
     let mounted = mount_table::resolve(&helper.mountpoint)?;
     let entry = mount_table::entries()?.into_iter().rfind(|it| it.point == mounted.point);
     let shown = entry.map(|it| [it.flags, it.options].join(&b',')).unwrap_or_default();
     let shown = format!("dev,suid,{}", String::from_utf8_lossy(&shown));
-    let Err(error) = compare(helper, &mounted, &shown, flags) else {
+    let present = restrictions(shown.split(','));
+    // mount(8) passes neither `dev` nor `suid`.
+    for (flag, name) in [(MountFlags::NODEV, "nodev"), (MountFlags::NOSUID, "nosuid")] {
+        if !present.contains(flag) && !helper.options.iter().any(|option| option == name) {
+            flags.remove(flag);
+        }
+    }
+    let running = Running::read(&helper, &mounted, &shown);
+    let began_writable = running.as_ref().is_ok_and(|it| !it.options.read_only);
+    let Err(error) = running.and_then(|it| it.compare(helper, flags)) else {
         return Ok(mountpoint::remount(&mounted.point, flags)?);
     };
-    if !flags.contains(MountFlags::RDONLY) {
+    let (flags, state) = if flags.contains(MountFlags::RDONLY) {
+        (present | MountFlags::RDONLY, "read-only")
+    } else if began_writable && present.contains(MountFlags::RDONLY) {
+        (present - MountFlags::RDONLY, "writable")
+    } else {
         return Err(error);
-    }
-    mountpoint::remount(&mounted.point, restrictions(shown.split(',')) | MountFlags::RDONLY)?;
-    Err(error.context("it is read-only now, but nothing else has changed"))
+    };
+    mountpoint::remount(&mounted.point, flags)?;
+    Err(error.context(format!("it is {state} now, but nothing else has changed")))
 }
 
-fn compare(mut helper: HelperCli, mounted: &Mounted, shown: &str, flags: MountFlags) -> Result<()> {
-    // Without its process, only what the kernel shows is known of a mount.
-    let options = shown.split(',').filter(|it| is_known(it)).map(String::from).collect();
-    let mut running = HelperCli { options, ..helper.clone() }.into_arguments();
-    let (mut files, mut doubt) = (Vec::new(), String::new());
-    match files_in_use::process(mounted) {
-        Ok((process, paths)) => {
-            let line = std::fs::read(process.join("cmdline")).context("its process has ended")?;
-            let words = line.strip_suffix(&[0]).unwrap_or(&line).split(|byte| *byte == 0);
-            running = words.map(|word| OsStr::from_bytes(word).into()).collect();
-            let named = ["cluster", "cert", "key"].into_iter().zip(paths);
-            files.extend(named.map(|(name, path)| format!("{name}={}", path.display())));
-            running.retain(|word| word != "--");
-            running.extend(files.iter().map(|file| format!("--{file}").into()));
+/// How a mount was started.
+struct Running {
+    arguments: Vec<OsString>,
+    /// Its cluster file, certificate and key, as options.
+    files: Vec<String>,
+    /// Why this may be incomplete, for an error.
+    doubt: String,
+    mode: Mode,
+    options: MountOptions,
+    further: FurtherOptions,
+}
+
+impl Running {
+    fn read(helper: &HelperCli, mounted: &Mounted, shown: &str) -> Result<Self> {
+        // Without its process, only what the kernel shows is known of a mount.
+        let options = shown.split(',').filter(|it| is_known(it)).map(String::from).collect();
+        let mut arguments = HelperCli { options, ..helper.clone() }.into_arguments();
+        let (mut files, mut doubt) = (Vec::new(), String::new());
+        match files_in_use::process(mounted) {
+            Ok((process, paths)) => {
+                let line = fs::read(process.join("cmdline")).context("its process has ended")?;
+                let words = line.strip_suffix(&[0]).unwrap_or(&line).split(|byte| *byte == 0);
+                arguments = words.map(|word| OsStr::from_bytes(word).into()).collect();
+                let named = ["cluster", "cert", "key"].into_iter().zip(paths);
+                files.extend(named.map(|(name, path)| format!("{name}={}", path.display())));
+                arguments.retain(|word| word != "--");
+                arguments.extend(files.iter().map(|file| format!("--{file}").into()));
+            }
+            Err(why) => doubt = format!(" (or may have it already: {why})"),
         }
-        Err(why) => doubt = format!(" (or may have it already: {why})"),
+        let (mode, options, further) = parse(&arguments)?.settle_all()?;
+        Ok(Self { arguments, files, doubt, mode, options, further })
     }
-    let old = parse(&running)?;
-    let (mode, options, further) = old.settle_all()?;
-    // The name may come from the source, and the two others act only at the start.
-    let mut kept = vec![format!("fsname={}", options.fsname)];
-    kept.extend(further.restored.map(|file| format!("restored={file}")));
-    kept.extend(further.fingerprint.map(|digits| format!("fingerprint={digits}")));
-    // Without a line in /etc/fstab, mount(8) passes those of the kernel, which are only some.
-    let is_partial = helper.options.iter().any(|option| option.starts_with("user_id="));
-    helper.options.retain(|option| match option.split('=').next() {
-        Some("remount" | "user_id" | "group_id" | "seclabel") => false,
-        Some("relatime") => !(is_partial && mode == Mode::Strict),
-        _ => true,
-    });
-    helper.options.splice(..0, kept.into_iter().chain(files.into_iter().filter(|_| is_partial)));
-    let mut wanted = helper.into_arguments();
-    if is_partial {
+
+    fn compare(self, mut helper: HelperCli, flags: MountFlags) -> Result<()> {
+        let Self { arguments, files, doubt, mode, options, further } = self;
+        let has = |start| helper.options.iter().any(|option| option.starts_with(start));
+        // Without a line in /etc/fstab, mount(8) passes those of the kernel, which are only some.
+        let is_partial = has("user_id=");
+        let keeps_files =
+            !has("dir=") && (is_partial || helper.source == Path::new(&options.fsname));
+        // With `snapshot`, a plain remount cannot be told from one with `rw`.
+        let seems_writable = has("snapshot=") && has("rw");
+        // The name may come from the source, and the two others act only at the start.
+        let mut kept = vec![format!("fsname={}", options.fsname)];
+        kept.extend(further.restored.map(|file| format!("restored={file}")));
+        kept.extend(further.fingerprint.map(|digits| format!("fingerprint={digits}")));
+        helper.options.retain(|option| match option.split('=').next() {
+            Some("remount" | "user_id" | "group_id" | "seclabel") => false,
+            Some("relatime") => !(is_partial && mode == Mode::Strict),
+            _ => true,
+        });
+        helper
+            .options
+            .splice(..0, kept.into_iter().chain(files.into_iter().filter(|_| keeps_files)));
+        let given = helper.into_arguments();
+        let old = settings(parse(&arguments)?)?;
+        let differences = |wanted: &[OsString]| -> Result<Vec<&str>> {
+            let new = settings(parse(wanted)?)?;
+            Ok(old.keys().copied().filter(|name| old[name] != new[name]).collect())
+        };
         // Its name, `--daemon` and the mount point are those of the running mount.
-        wanted = [&running[..], &wanted[2..wanted.len() - 1]].concat();
+        let mut changed = differences(&[&arguments[..], &given[2..given.len() - 1]].concat())?;
+        let unfreezes = further.snapshot.is_some() && !flags.contains(MountFlags::RDONLY);
+        changed.extend(unfreezes.then_some("rw"));
+        ensure!(
+            changed.is_empty(),
+            "the running mount cannot take another setting of {}{doubt}. Unmount, and mount again",
+            changed.join(", ")
+        );
+        let mut omitted = if is_partial { Vec::new() } else { differences(&given)? };
+        omitted.extend(seems_writable.then_some("ro"));
+        if !omitted.is_empty() {
+            let omitted = omitted.join(", ");
+            complain(&format!("bftfs-mount: the running mount keeps its setting of {omitted}."));
+        }
+        Ok(())
     }
-    let (old, new) = (settings(old)?, settings(parse(&wanted)?)?);
-    let mut changed: Vec<_> = old.keys().copied().filter(|name| old[name] != new[name]).collect();
-    let unfreezes = further.snapshot.is_some() && !flags.contains(MountFlags::RDONLY);
-    changed.extend(unfreezes.then_some("rw"));
-    ensure!(
-        changed.is_empty(),
-        "the running mount cannot take another setting of {}{doubt}. Unmount, and mount again",
-        changed.join(", ")
-    );
-    Ok(())
 }
 
 fn parse(arguments: &[OsString]) -> Result<Cli> {

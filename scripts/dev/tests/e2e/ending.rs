@@ -254,18 +254,28 @@ const REMOUNTS: &str = r#"
     again; again ,ro; has ro; again ,noexec; has rw; has noexec
     # As systemd reloads it.
     mount bftfs:/etc/bftfs /mnt/m -t bftfs -o remount,$own,timeout=50s
-    for new in async timeout=5 uidmap=0:0:9 snapshot=s compress key=/k commit=soon unknown; do
-        case $new in async) word=sync;; *) word=${new%=*};; esac
+    for new in timeout=5 uidmap=0:0:9 snapshot=s compress key=/k commit=soon unknown; do
+        word=${new%=*}
         line $own,$new; refused ,noexec $word; if has noexec; then false; fi
         [ $word = snapshot ] || has rw
         refused ,ro 'read-only now'; has ro
+        [ $word = snapshot ] || { refused ,rw 'writable now'; has rw; }
         line $own; again
     done
-    line timeout=50,allow_other,strictatime,log=/mnt/own/log; refused '' 'setting of sync\.'
+    # What is only omitted stays.
+    line timeout=50,allow_other,strictatime,log=/mnt/own/log
+    again ,ro; has ro; again ,rw; has rw; grep 'keeps its setting of sync\.' said
+    for it in ro rw; do mount -t bftfs -o remount,$it bftfs:/etc/bftfs /mnt/m; has $it; done
     # Without a line, mount(8) passes the options that the kernel shows.
     : >fstab
     again ,ro; has ro; again ,rw,sync; has rw
-    refused ,compress compress; refused ,timeout=5 timeout
+    refused ,compress compress; refused ,timeout=5 timeout; refused ,dir=/other cluster
+    umount /mnt/m
+    # mount(8) passes neither dev nor suid. What was never writable does not become so by an error.
+    sbin/mount.bftfs /etc/bftfs /mnt/m -o ro,dev,suid
+    refused ,rw,compress compress; has ro
+    again ,rw; again ,ro; if has nodev || has nosuid; then false; fi
+    again ,nosuid; has nosuid; if has nodev; then false; fi
     umount /mnt/m
 "#;
 
