@@ -423,6 +423,9 @@ impl Driver {
             self.watch.hear(now, at.id, &own);
             self.watch.review(now, self.links.replicas(), at.last_executed, &at.peers, &connected);
         }
+        let outbox = self.replica.outbox();
+        let waits = outbox.durable_to() < outbox.appended() || !self.replica.takes_messages();
+        self.watch.review_own(now, self.me.0, waits.then_some(outbox.durable_to().0));
         self.witness
             .note(|| caught(&self.replica.status().rejects_by, &self.links.counters().rejects));
     }

@@ -28,6 +28,7 @@ use crate::reservations::ReservationReport;
 
 /// The lag above which a replica is not ready, in batches.
 const LAG_MAX: u64 = CHECKPOINT_INTERVAL_SEQS;
+const STALLED: &str = "it is stalled: check its disk and log";
 
 /// The state of a replica and its counters since the start.
 #[derive(Debug, Serialize)]
@@ -255,9 +256,7 @@ impl StatusReport {
             Some(peer) if peer.last_executed < self.executed_earlier.saturating_sub(LAG_MAX) => {
                 "it is far behind"
             }
-            Some(_) if self.findings.stalled.contains(&id) => {
-                "it is stalled: check its disk and log"
-            }
+            Some(_) if self.findings.stalled.contains(&id) => STALLED,
             Some(_) => return None,
         };
         Some(Trouble::Unready(why.to_owned()))
@@ -278,6 +277,7 @@ impl StatusReport {
             }
             () if !active => return Some(self.why_not_begun()),
             () if lag > LAG_MAX => return Some(format!("it is {lag} batches behind")),
+            () if self.findings.stalled.contains(&self.replica.id) => STALLED,
             () if self.replica.promises.silent_ms > 0 => {
                 "it answers nobody yet: clients may rely on promises of its last run"
             }

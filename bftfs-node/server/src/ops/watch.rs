@@ -23,9 +23,18 @@ const PATIENCE_NANOS: u64 = 30 * PERIOD_NANOS;
 pub(crate) struct Findings {
     /// With the clients that do not reach them, if those are more than the clients that do.
     pub(crate) unreached: BTreeMap<u32, Vec<u32>>,
-    /// They are behind this replica, and execute nothing.
+    /// They are behind, and execute nothing. This replica also if its disk stores nothing.
     pub(crate) stalled: Vec<u32>,
     pub(crate) short_of_files: Vec<u32>,
+}
+
+#[derive(Debug, Default)]
+struct Standstill(Option<(u64, Mono)>);
+
+impl Standstill {
+    fn note(&mut self, now: Mono, waits_at: Option<u64>) {
+        self.0 = waits_at.map(|at| self.0.filter(|it| it.0 == at).unwrap_or((at, now)));
+    }
 }
 
 #[derive(Debug, Default)]
@@ -37,6 +46,8 @@ pub(crate) struct Watch {
     absent: BTreeMap<(u32, u32), Mono>,
     /// Since when a replica is behind at one batch.
     behind: BTreeMap<(u32, u64), Mono>,
+    /// Where and since when this replica stands still: behind others, and waiting for its disk.
+    own: [Standstill; 2],
     pub(crate) findings: Findings,
 }
 
@@ -92,6 +103,18 @@ impl Watch {
                 self.findings.stalled.extend(has_lasted(&since).then_some(id));
             }
         }
+        let ahead = peers.iter().filter(|peer| peer.last_executed > executed).count();
+        self.own[0].note(now, (ahead > (n - 1) / 3).then_some(executed));
+    }
+
+    /// Renews the finding about this replica, which may wait for its disk with so many `durable`
+    /// records. It goes on executing then, but sends nothing.
+    pub(crate) fn review_own(&mut self, now: Mono, me: u32, durable: Option<u64>) {
+        self.own[1].note(now, durable);
+        let mut waits = self.own.iter().filter_map(|it| it.0);
+        let is_stalled = waits.any(|(_, since)| now >= since.after(PATIENCE_NANOS));
+        self.findings.stalled.retain(|id| *id != me);
+        self.findings.stalled.extend(is_stalled.then_some(me));
     }
 }
 
@@ -182,6 +205,25 @@ mod tests {
         assert!((51..60).all(|at| !scene.stays(30, at, true)), "a slow link");
         assert!(scene.stays(1, 59, true));
         assert!(!scene.stays(1, 60, true));
+    }
+
+    #[test]
+    fn a_replica_finds_its_own_stall() {
+        let Scene { mut watch, mut now } = Scene::default();
+        let mut stays = |seconds, ahead: u32, durable| {
+            let peer = |id| PeerStatus { id, last_executed: 101, ..PeerStatus::default() };
+            let peers: Vec<_> = (1..=ahead).map(peer).collect();
+            for _ in 0..seconds {
+                now = now.after(PERIOD_NANOS);
+                watch.review(now, 4, 100, &peers, &BTreeSet::new());
+                watch.review_own(now, 0, durable);
+            }
+            watch.findings.stalled == [0]
+        };
+        assert!(!stays(99, 1, None), "one replica may lie");
+        assert!(!stays(30, 2, None) && stays(1, 2, None) && !stays(1, 0, None), "behind");
+        assert!((1..9).all(|at| !stays(30, 0, Some(at))), "a slow disk");
+        assert!(stays(1, 0, Some(8)) && !stays(1, 0, None), "a disk that hangs");
     }
 
     #[test]
