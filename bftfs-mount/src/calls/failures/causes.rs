@@ -108,8 +108,9 @@ impl Failed {
         let Statistics { used_bytes, capacity_bytes, used_inodes, capacity_inodes, .. } = found;
         let own = if self.attempt.kind == Kind::Setxattr { "the file's attributes, " } else { "" };
         Some(format!(
-            "no room in {own}the quota ({used_bytes} of {capacity_bytes} bytes and {used_inodes} \
-             of {capacity_inodes} files are used), a reservation, the metadata or the disks"
+            "no room in {own}the quota, a reservation, the metadata or the disks (df shows \
+             {used_bytes} of {capacity_bytes} bytes and {used_inodes} of {capacity_inodes} files \
+             as used)"
         ))
     }
 

@@ -113,7 +113,10 @@ impl Reader<'_> {
             taken = array::from_fn(|part| set[part].saturating_sub(left[part]));
         } else {
             for it in reservations(self.tree) {
-                if self.reservation_of(client, it.top).is_none_or(|own| own.client != it.client) {
+                let is_outside = |root| !self.anywhere().is_within(it.top, root);
+                if self.rule.subtree.is_some_and(is_outside)
+                    || self.reservation_of(client, it.top).is_none_or(|own| own.client != it.client)
+                {
                     taken = array::from_fn(|part| taken[part] + it.left.credit()[part]);
                 }
             }

@@ -30,7 +30,7 @@ const REFUSALS: &str = r#"
     logs 'setattr "/audit/log" by uid 7 .*, or only the owner .*' as 7 chmod 0 audit/log
     logs '.* by uid 2000 failed with EPERM: .* does not let it act as 2000:2000' as 2000 ls
     logs 'mkdir "/.snapshots/s/d" .* EROFS: snapshots are read-only' mkdir .snapshots/s/d
-    logs 'fallocate "/big" .* ENOSPC: no room in the quota (.*' fallocate -l 2T big
+    logs 'fallocate "/big" .* ENOSPC: no room in the quota, .*(df .*' fallocate -l 2T big
     mkdir d; touch d/$'a\n"\e\xff'; mv d e
     logs 'setattr "/e/a\\n\\"\\u{1b}\\xff" by uid 7 failed with EPERM' as 7 chmod 0 e/a*
     fails '' grep ENOENT ../errors

@@ -116,6 +116,17 @@ fn statfs_shows_a_confined_client_its_balance_from_level_5() {
         // Without memory it can store nothing.
         host.order_as(ADMIN, &reserve(GUEST, [5000, 7, 0]));
         assert_eq!(room(&mut host, GUEST), [5000, 0, 0]);
+        // A shared reservation is room only for those who reach it.
+        host.order_as(ADMIN, &reserve(GUEST, None));
+        let home = host.ino(mkdir(ROOT, "home", 0o777));
+        let [all, bytes, inodes] = room(&mut host, PAYER);
+        host.order_as(ADMIN, &reserve(None, [5000, 7, 1 << 20]));
+        for (subtree, free) in
+            [(home, [all, bytes - 5000, inodes - 7]), (ROOT, [all, bytes, inodes])]
+        {
+            host.order_as(ADMIN, &confine(subtree));
+            assert_eq!(room(&mut host, GUEST), free);
+        }
     }
 }
 
