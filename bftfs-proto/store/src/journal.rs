@@ -72,7 +72,8 @@ pub struct Journal {
     /// Records are lost, and nothing durable says so yet.
     lost: bool,
     failed: bool,
-    /// The number of the last purge, and that of the last one which has ended.
+    /// The numbers of the last purge that was asked for, that has begun, and that has ended.
+    purges: u64,
     purge: u64,
     purged: Arc<AtomicU64>,
     /// A segment could not be deleted, and only the next start finds it again.
@@ -130,6 +131,7 @@ impl Journal {
             is_marked: !lost,
             lost,
             failed: false,
+            purges: 0,
             purge: 0,
             purged: Arc::default(),
             has_stray: false,
@@ -231,9 +233,13 @@ impl Journal {
     }
 
     /// Has all present segments deleted once they are free, instead of used again. That takes
-    /// further records and truncations.
+    /// further records and truncations. It does nothing if the disk has no room for new segments.
     pub fn purge(&mut self) {
-        self.purge += 1;
+        self.purges += 1;
+        if !self.disk.has_free(self.options.segment_bytes + self.options.free_bytes_min()) {
+            return warn!("the journal is not purged, because the disk is nearly full");
+        }
+        self.purge = self.purges;
         let segments = self.older.iter_mut().chain(&mut self.free).chain([&mut self.current]);
         segments.for_each(|segment| segment.is_doomed = true);
         self.delete_surplus();

@@ -53,7 +53,9 @@ impl Segment {
         while at < size {
             let len = (size - at).min(zeros.len() as u64);
             let pages = &zeros[..usize::try_from(len).unwrap_or(zeros.len())];
-            disk.write_pages(&file, &mut direct, pages, at)?;
+            // A failure empties the file, which would keep the last free bytes of a full disk.
+            disk.write_pages(&file, &mut direct, pages, at)
+                .inspect_err(|_| drop(disk.create(&new)))?;
             at += len;
         }
         disk.sync(&file)?;

@@ -181,6 +181,21 @@ fn a_purge_deletes_each_old_segment_but_only_when_it_is_free() {
 }
 
 #[test]
+fn a_purge_takes_no_room_that_the_disk_lacks() {
+    let dir = TempDir::new().unwrap();
+    let (mut journal, _) = open(dir.path()).unwrap();
+    journal.append(&[entry(1, 10)]).unwrap();
+    let (segment_bytes, next_id) = (journal.options.segment_bytes, journal.next_id);
+    journal.options.segment_bytes = 1 << 60;
+    journal.purge();
+    journal.options.segment_bytes = segment_bytes;
+    journal.append(&[entry(2, 10)]).unwrap();
+    journal.truncate(2);
+    assert!(journal.next_id == next_id && !journal.current.is_doomed);
+    assert_eq!(journal.purged().load(Ordering::SeqCst), 0);
+}
+
+#[test]
 fn a_crash_at_any_change_loses_no_acknowledged_record() {
     let options = DataOptions { durability: SyncPolicy::Always, ..options() };
     let (dir, copy) = (record::memory(), record::memory());
