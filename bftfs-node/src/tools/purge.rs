@@ -37,14 +37,26 @@ struct Store {
 
 impl Status {
     fn ask(socket: &Path, begins: bool) -> anyhow::Result<Self> {
-        let line = ask(socket, OperatorCommand::Purge { begins })?;
-        serde_json::from_str(&line).context("`purge` needs a replica of this release")
+        const NEEDS: &str = "`purge` needs a running replica of this release";
+        let line = ask(socket, OperatorCommand::Purge { begins }).context(NEEDS)?;
+        serde_json::from_str(&line).context(NEEDS)
     }
 
     /// Whether the store has a checkpoint for each request so far.
     fn is_stored(&self) -> bool {
         let CheckpointRequests { requested, served, seq } = self.checkpoints;
         served >= requested && self.purge.stored_seq >= seq
+    }
+
+    /// Whether the bucket was searched for unknown objects since this purge began.
+    fn has_searched(&self, request: u64) -> bool {
+        self.store.cold.as_ref().is_none_or(|cold| cold.unknown.purge >= request)
+    }
+
+    /// Whether the purge waits for the room of packs that are on their way to the bucket.
+    fn awaits_uploads(&self) -> bool {
+        let moves = |cold: &ColdReport| cold.waiting_bytes > 0 && cold.problem.is_none();
+        self.purge.store.awaits == Some(Leftover::NoRoom) && self.store.cold.iter().any(moves)
     }
 
     fn next(&self, socket: &Path, wants_checkpoint: bool) -> anyhow::Result<Self> {
@@ -90,11 +102,12 @@ pub(crate) fn run(socket: &Path, as_json: bool) -> anyhow::Result<ExitCode> {
     bar.set_message("purging");
     let (request, mut changed) = (now.purge.store.requested + 1, Instant::now());
     let is_done = |now: &Status| now.purge.store.finished >= request;
-    while !(is_done(&now) && now.purge.is_journal_purged) && changed.elapsed() < PATIENCE {
+    let is_over = |now: &Status| now.purge.is_journal_purged && now.has_searched(request);
+    while !(is_done(&now) && is_over(&now)) && changed.elapsed() < PATIENCE {
         let is_awaited = now.purge.store.awaits == Some(Leftover::Checkpoint);
         let wants_checkpoint = (is_awaited || !now.purge.is_journal_purged) && now.is_stored();
         let next = now.next(socket, wants_checkpoint)?;
-        if next.purge.store != now.purge.store {
+        if next.purge.store != now.purge.store || next.awaits_uploads() {
             changed = Instant::now();
         }
         now = next;
@@ -102,11 +115,15 @@ pub(crate) fn run(socket: &Path, as_json: bool) -> anyhow::Result<ExitCode> {
         bar.set_position(now.purge.store.done_bytes);
     }
     bar.finish_and_clear();
-    Ok(ExitCode::from(u8::from(!report(&now, is_done(&now), &open, as_json))))
+    let has_searched = now.has_searched(request);
+    if let Some(cold) = now.store.cold.as_mut().filter(|_| !has_searched) {
+        cold.unknown.error = Some("the bucket does not list its objects".into());
+    }
+    Ok(report(&now, is_done(&now), &open, as_json))
 }
 
-/// Says what is left beside the `open` files, and returns whether that is nothing.
-fn report(now: &Status, is_done: bool, open: &[u64], as_json: bool) -> bool {
+/// Says what is left beside the `open` files, and returns the exit status.
+fn report(now: &Status, is_done: bool, open: &[u64], as_json: bool) -> ExitCode {
     let (store, cold) = (&now.purge.store, now.store.cold.clone().unwrap_or_default());
     let mut left: BTreeMap<_, _> = store.left.clone();
     left.extend([
@@ -122,14 +139,15 @@ fn report(now: &Status, is_done: bool, open: &[u64], as_json: bool) -> bool {
         left.insert(store.awaits.unwrap_or(Leftover::Bucket), store.undeleted.max(1) as u64);
     }
     left.retain(|_, count| *count > 0);
-    let (purged, bytes) = (left.is_empty(), store.done_bytes);
+    let (purged, bytes) = (left.is_empty() && cold.unknown.error.is_none(), store.done_bytes);
+    let status = ExitCode::from(if left.is_empty() { 2 * u8::from(!purged) } else { 1 });
     if as_json {
         let report = serde_json::json!({
             "purged": purged, "visited_bytes": bytes, "left": left, "open_inodes": open,
             "cold_name": cold.name, "listing_error": cold.unknown.error,
         });
         println!("{report}");
-        return purged;
+        return status;
     }
     left.iter().for_each(|(what, count)| println!("left: {} ({count})", describe(*what)));
     open.iter().for_each(|ino| println!("open: inode {ino}"));
@@ -147,7 +165,7 @@ fn report(now: &Status, is_done: bool, open: &[u64], as_json: bool) -> bool {
     } else {
         println!("not done: removed contents may stay there. Then run the command again");
     }
-    purged
+    status
 }
 
 fn describe(what: Leftover) -> &'static str {

@@ -98,8 +98,6 @@ fn a_backup_and_unknown_objects_are_named_and_then_the_bucket_is_purged() {
     let folder = cluster.dir.path().join("bucket").join(cold["name"].as_str().unwrap());
     let unknown = folder.join("0000000999-1-0000000000000000.pack");
     fs::write(&unknown, "x").unwrap();
-    cluster.run_cold("");
-    cluster.await_cold(|it| it["unknown"]["objects"] == 1);
     assert_eq!(purge(&cluster), (1, json!({"unknown": 1})));
     assert_eq!(marked(&cluster), Vec::<PathBuf>::new());
     assert!(files_below(&folder).contains(&unknown));

@@ -54,4 +54,7 @@ pub struct UnknownReport {
     pub requested: u64,
     /// The number of the last such request that has ended.
     pub finished: u64,
+    /// The number of the last purge before it began.
+    #[serde(default)]
+    pub purge: u64,
 }

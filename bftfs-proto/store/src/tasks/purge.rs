@@ -127,7 +127,8 @@ impl Purger {
     }
 }
 
-/// Closes the open packs. Local packs come first, and of those the ones that free the most room.
+/// Closes the open packs. Those that need no room come first, then the local ones, the emptiest
+/// first.
 fn with_dead_bytes(shared: &Shared) -> io::Result<Vec<(u32, u64)>> {
     let mut appender = shared.appender();
     appender.finish_packs()?;
@@ -140,7 +141,8 @@ fn with_dead_bytes(shared: &Shared) -> io::Result<Vec<(u32, u64)>> {
         let has_tail = |file: &DiskFile| file.size().map_or(true, |size| size > sizes.len);
         *live < sizes.len || matches!(home, PackHome::Local(file) if has_tail(file))
     });
-    packs.sort_by_key(|(_, live, pack)| Reverse((matches!(pack.home, PackHome::Cold(_)), *live)));
+    let is_cold = |pack: &Pack| matches!(pack.home, PackHome::Cold(_));
+    packs.sort_by_key(|(_, live, pack)| Reverse((*live > 0, is_cold(pack), *live)));
     Ok(packs.into_iter().map(|(id, _, pack)| (id, pack.sizes.len)).collect())
 }
 

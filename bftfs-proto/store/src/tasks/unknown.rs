@@ -27,6 +27,8 @@ pub(super) struct UnknownSearch {
     due: Mono,
     /// The number of the last request for a removal that was seen.
     request: u64,
+    /// The number of the last purge before this listing began.
+    purge: u64,
     listing: Listing,
 }
 
@@ -47,7 +49,11 @@ impl UnknownSearch {
         let request = shared.cold().unknown.lock().requested;
         if request > self.request {
             let listing = Listing { removes: true, ..Listing::default() };
-            *self = Self { due: now, request, listing };
+            *self = Self { due: now, request, listing, ..*self };
+        }
+        let purge = shared.purge.lock().requested;
+        if purge > self.purge && !self.listing.removes {
+            (self.due, self.purge, self.listing) = (now, purge, Listing::default());
         }
         if now < self.due {
             return false;
@@ -74,7 +80,8 @@ impl UnknownSearch {
         } else if objects > 0 {
             warn!("{objects} objects in the bucket are unknown: see `bftfs-node scrub --help`");
         }
-        *report = UnknownReport { objects, removed, error, finished: self.request, ..*report };
+        let (finished, purge) = (self.request, self.purge);
+        *report = UnknownReport { objects, removed, error, finished, purge, ..*report };
         self.due = now.after(PAUSE_NANOS);
     }
 }

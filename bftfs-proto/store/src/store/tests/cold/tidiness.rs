@@ -21,7 +21,8 @@ impl ColdRig {
     /// Returns how many objects are unknown and were removed, and whether it failed.
     fn listed(&mut self) -> (u64, u64, bool) {
         (0..3).for_each(|_| drop(self.settle()));
-        let UnknownReport { objects, removed, error, requested, finished } = self.settle().unknown;
+        let UnknownReport { objects, removed, error, requested, finished, .. } =
+            self.settle().unknown;
         assert_eq!(finished, requested);
         (objects, removed, error.is_some())
     }
