@@ -25,8 +25,7 @@ use crate::{files_in_use, mountpoint};
 /// its own. Those that are omitted stay.
 ///
 /// # Errors
-/// If they differ or are wrong, only `ro` has taken effect, or `rw` on a mount that began so. Or
-/// the error of the system.
+/// If they differ or are wrong, only `ro` has taken effect. Or the error of the system.
 pub fn remount(arguments: Vec<OsString>, mut flags: MountFlags) -> Result<()> {
     let helper = HelperCli::try_parse_from(arguments)?;
     let mounted = mount_table::resolve(&helper.mountpoint)?;
@@ -41,19 +40,14 @@ pub fn remount(arguments: Vec<OsString>, mut flags: MountFlags) -> Result<()> {
         }
     }
     let running = Running::read(&helper, &mounted, &shown);
-    let began_writable = running.as_ref().is_ok_and(|it| !it.options.read_only);
     let Err(error) = running.and_then(|it| it.compare(helper, flags)) else {
         return Ok(mountpoint::remount(&mounted.point, flags)?);
     };
-    let (flags, state) = if flags.contains(MountFlags::RDONLY) {
-        (present | MountFlags::RDONLY, "read-only")
-    } else if began_writable && present.contains(MountFlags::RDONLY) {
-        (present - MountFlags::RDONLY, "writable")
-    } else {
+    if !flags.contains(MountFlags::RDONLY) {
         return Err(error);
-    };
-    mountpoint::remount(&mounted.point, flags)?;
-    Err(error.context(format!("it is {state} now, but nothing else has changed")))
+    }
+    mountpoint::remount(&mounted.point, present | MountFlags::RDONLY)?;
+    Err(error.context("it is read-only now, but nothing else has changed"))
 }
 
 /// How a mount was started.

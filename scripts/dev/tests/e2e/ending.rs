@@ -259,7 +259,7 @@ const REMOUNTS: &str = r#"
         line $own,$new; refused ,noexec $word; if has noexec; then false; fi
         [ $word = snapshot ] || has rw
         refused ,ro 'read-only now'; has ro
-        [ $word = snapshot ] || { refused ,rw 'writable now'; has rw; }
+        [ $word = snapshot ] || { refused ,rw $word; has ro; }
         line $own; again
     done
     # What is only omitted stays.
