@@ -53,9 +53,16 @@ impl Status {
         self.store.cold.as_ref().is_none_or(|cold| cold.unknown.purge >= request)
     }
 
-    /// Whether the purge waits for the room of packs that are on their way to the bucket.
-    fn awaits_uploads(&self) -> bool {
-        let moves = |cold: &ColdReport| cold.waiting_bytes > 0 && cold.problem.is_none();
+    /// The size that the bucket will have when the packs that wait now have gone there.
+    fn cold_goal(&self) -> u64 {
+        self.store.cold.as_ref().map_or(0, |cold| cold.bytes + cold.waiting_bytes)
+    }
+
+    /// Whether the purge waits for the room of packs that are on their way to that `goal`. Later
+    /// ones do not count: on a busy replica, some always wait.
+    fn awaits_uploads(&self, goal: u64) -> bool {
+        let moves =
+            |it: &ColdReport| it.bytes < goal && it.waiting_bytes > 0 && it.problem.is_none();
         self.purge.store.awaits == Some(Leftover::NoRoom) && self.store.cold.iter().any(moves)
     }
 
@@ -101,13 +108,16 @@ pub(crate) fn run(socket: &Path, as_json: bool) -> anyhow::Result<ExitCode> {
     now = Status::ask(socket, true)?;
     bar.set_message("purging");
     let (request, mut changed) = (now.purge.store.requested + 1, Instant::now());
+    let mut goal = 0;
     let is_done = |now: &Status| now.purge.store.finished >= request;
     let is_over = |now: &Status| now.purge.is_journal_purged && now.has_searched(request);
     while !(is_done(&now) && is_over(&now)) && changed.elapsed() < PATIENCE {
         let is_awaited = now.purge.store.awaits == Some(Leftover::Checkpoint);
         let wants_checkpoint = (is_awaited || !now.purge.is_journal_purged) && now.is_stored();
         let next = now.next(socket, wants_checkpoint)?;
-        if next.purge.store != now.purge.store || next.awaits_uploads() {
+        if next.purge.store != now.purge.store {
+            (changed, goal) = (Instant::now(), next.cold_goal());
+        } else if next.awaits_uploads(goal) {
             changed = Instant::now();
         }
         now = next;
