@@ -120,6 +120,10 @@ fn a_receipt_that_ran_out_of_room_for_its_names_is_finished_later() {
         [[ $(ls m/kept/*) == "$before" ]]
         sign tree r; bftfs-check-receipt signers 1 $id m/kept/r m/tree
         [[ $first == *'repeat this'* ]]; fails exists sign tree r
+        # Another receipt takes the name while this one is signed.
+        mkdir bin; printf '%s\n' \#!/bin/sh "cp -r $PWD/m/kept/r $PWD/m/kept/late" >bin/ssh-keygen
+        echo "exec $(command -v ssh-keygen) \"\$@\"" >>bin/ssh-keygen; chmod +x bin/ssh-keygen
+        PATH=$PWD/bin:$PATH; fails exists sign / late; diff -r m/kept/r m/kept/late
         "#,
     );
 }

@@ -173,11 +173,12 @@ impl Receipt {
                 .with_context(|| format!("cannot sign with {}", shown_path(key)))?;
         }
         let sync = |directory: &Path| File::open(directory)?.sync_all();
-        if is_unfinished() {
-            ensure!(is_part(out, draft.path()).with_context(cannot_write)?, exists());
-        }
+        // Another command may have begun or finished it meanwhile.
+        let resumes = out.symlink_metadata().is_ok();
+        let fits = || is_part(out, draft.path()).with_context(cannot_write);
+        ensure!(!resumes || is_unfinished() && fits()?, exists());
         let moved = if is_retained {
-            copy(draft.path(), parent, out).and_then(|()| sync(out))
+            copy(draft.path(), parent, out, resumes).and_then(|()| sync(out))
         } else {
             sync(draft.path()).and_then(|()| fs::rename(draft.path(), out))
         };
@@ -222,12 +223,12 @@ fn is_part(out: &Path, draft: &Path) -> io::Result<bool> {
 }
 
 /// Nothing gets a name in `parent` before all is stored there. The statement comes last, since it
-/// marks a whole receipt. Files that `out` has already are left out.
-fn copy(draft: &Path, parent: &Path, out: &Path) -> io::Result<()> {
+/// marks a whole receipt. If this `resumes`, files that `out` has already are left out.
+fn copy(draft: &Path, parent: &Path, out: &Path, resumes: bool) -> io::Result<()> {
     let mut files = Vec::new();
     for entry in fs::read_dir(draft)? {
         let (name, flags) = (entry?.file_name(), OFlags::TMPFILE | OFlags::WRONLY);
-        if out.join(&name).exists() {
+        if resumes && out.join(&name).exists() {
             continue;
         }
         let mut file = File::from(open(parent, flags, 0o666.into())?);
@@ -236,7 +237,9 @@ fn copy(draft: &Path, parent: &Path, out: &Path) -> io::Result<()> {
         files.push((name, file));
     }
     files.sort_by_key(|(name, _)| name == STATEMENT);
-    fs::create_dir_all(out)?;
+    if !resumes {
+        fs::create_dir(out)?;
+    }
     files.iter().try_for_each(|(name, file)| {
         let unnamed = format!("/proc/self/fd/{}", file.as_raw_fd());
         Ok(linkat(CWD, unnamed, CWD, out.join(name), AtFlags::SYMLINK_FOLLOW)?)
