@@ -24,6 +24,8 @@ pub(crate) struct Terms {
     /// As `admin authors` prints them, without the names of clients.
     authors: Vec<String>,
     reservations: Vec<Value>,
+    /// Those that are left for single clients. From level 5, statfs shows them to others as used.
+    pub(crate) reserved_inodes: u64,
     options: Vec<(bool, u64)>,
     holds: Vec<String>,
     /// The files that have a grace, even if its time has passed.
@@ -45,6 +47,10 @@ impl Terms {
         };
         let mut terms = Self {
             reservations: reserved.iter().map(|it| json!([it.client, it.set, it.left])).collect(),
+            reserved_inodes: reserved
+                .iter()
+                .filter_map(|it| it.client.map(|_| it.left.inodes.cast_unsigned()))
+                .sum(),
             options: retention
                 .terms
                 .iter()

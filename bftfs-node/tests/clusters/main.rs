@@ -376,7 +376,8 @@ fn goes_on_in_place(release: &str) {
         decode_outcome(&result).unwrap().unwrap()
     });
     cluster.assert_whole(&seen);
-    assert!(seen.is_locked && seen.unnamed == 1, "the sessions go on");
+    let reserved = seen.terms.as_ref().map_or(0, |terms| terms.reserved_inodes);
+    assert!(seen.is_locked && seen.unnamed == 1 + reserved, "the sessions go on");
     if cluster.has_history() {
         history::assert_enforced(&client, &seen);
     }
