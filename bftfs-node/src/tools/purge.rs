@@ -128,6 +128,7 @@ pub(crate) fn run(socket: &Path, as_json: bool) -> anyhow::Result<ExitCode> {
     let has_searched = now.has_searched(request);
     if let Some(cold) = now.store.cold.as_mut().filter(|_| !has_searched) {
         cold.unknown.error = Some("the bucket does not list its objects".into());
+        cold.unknown.is_refused = false;
     }
     Ok(report(&now, is_done(&now), &open, as_json))
 }
@@ -149,7 +150,9 @@ fn report(now: &Status, is_done: bool, open: &[u64], as_json: bool) -> ExitCode 
         left.insert(store.awaits.unwrap_or(Leftover::Bucket), store.undeleted.max(1) as u64);
     }
     left.retain(|_, count| *count > 0);
-    let (purged, bytes) = (left.is_empty() && cold.unknown.error.is_none(), store.done_bytes);
+    // With a key that may not list, a second try would tell no more.
+    let is_known = cold.unknown.error.is_none() || cold.unknown.is_refused;
+    let (purged, bytes) = (left.is_empty() && is_known, store.done_bytes);
     let status = ExitCode::from(if left.is_empty() { 2 * u8::from(!purged) } else { 1 });
     if as_json {
         let report = serde_json::json!({

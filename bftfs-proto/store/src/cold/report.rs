@@ -50,6 +50,9 @@ pub struct UnknownReport {
     pub removed: u64,
     /// Why it did not come to its end.
     pub error: Option<String>,
+    /// That was a refusal during a purge.
+    #[serde(default)]
+    pub is_refused: bool,
     /// The number of the last request to remove them.
     pub requested: u64,
     /// The number of the last such request that has ended.

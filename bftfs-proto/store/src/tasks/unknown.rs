@@ -10,7 +10,7 @@ use bftfs_proto::types::Mono;
 use tracing::{info, warn};
 
 use crate::blocks::append::Shared;
-use crate::bucket::{NamePage, is_unavailable};
+use crate::bucket::{BucketError, NamePage, is_unavailable};
 use crate::cold::backoff::Backoff;
 use crate::cold::report::UnknownReport;
 use crate::index::packs::{PackHome, Tier};
@@ -35,6 +35,8 @@ pub(super) struct UnknownSearch {
 #[derive(Debug, Default)]
 struct Listing {
     removes: bool,
+    /// A purge waits for it, so a refusal ends it at once.
+    is_awaited: bool,
     /// What is left of the last page; `None` before the first.
     page: Option<NamePage>,
     /// The unknown objects so far.
@@ -53,7 +55,8 @@ impl UnknownSearch {
         }
         let purge = shared.purge.lock().requested;
         if purge > self.purge && !self.listing.removes {
-            (self.due, self.purge, self.listing) = (now, purge, Listing::default());
+            (self.due, self.purge, self.listing) =
+                (now, purge, Listing { is_awaited: true, ..Listing::default() });
         }
         if now < self.due {
             return false;
@@ -61,16 +64,19 @@ impl UnknownSearch {
         let (before, listing) = (self.listing.found, &mut self.listing);
         match listing.advance(shared) {
             Ok(false) => (listing.failures, listing.backoff) = Default::default(),
+            Err(error) if listing.is_awaited && is_refusal(&error) => {
+                self.finish(shared, now, Some(error.to_string()), true);
+            }
             Err(error) if is_unavailable(&error) && listing.failures < FAILURES_MAX => {
                 listing.failures += 1;
                 self.due = now.after(listing.backoff.next_nanos());
             }
-            ended => self.finish(shared, now, ended.err().map(|error| error.to_string())),
+            ended => self.finish(shared, now, ended.err().map(|error| error.to_string()), false),
         }
         self.listing.removes && self.listing.found > before
     }
 
-    fn finish(&mut self, shared: &Shared, now: Mono, error: Option<String>) {
+    fn finish(&mut self, shared: &Shared, now: Mono, error: Option<String>, is_refused: bool) {
         let Listing { removes, found, .. } = std::mem::take(&mut self.listing);
         let report = &mut *shared.cold().unknown.lock();
         let removed = if removes { found } else { 0 };
@@ -81,7 +87,7 @@ impl UnknownSearch {
             warn!("{objects} objects in the bucket are unknown: see `bftfs-node scrub --help`");
         }
         let (finished, purge) = (self.request, self.purge);
-        *report = UnknownReport { objects, removed, error, finished, purge, ..*report };
+        *report = UnknownReport { objects, removed, error, is_refused, finished, purge, ..*report };
         self.due = now.after(PAUSE_NANOS);
     }
 }
@@ -111,6 +117,12 @@ impl Listing {
         }
         Ok(page.names.is_empty() && page.next.is_none())
     }
+}
+
+/// Whether the bucket would say the same again, as to a key that may not list.
+fn is_refusal(error: &io::Error) -> bool {
+    let why = error.get_ref().and_then(|it| it.downcast_ref());
+    matches!(why, Some(BucketError::Refused(_) | BucketError::Lost(_)))
 }
 
 /// A name that no replica would give is somebody else's business.

@@ -68,6 +68,8 @@ enum Mood {
     Refusing(u32),
     /// The same, with the answer of a server that is busy.
     Throttling(u32),
+    /// The key may not list.
+    Secretive,
     /// Calls that move blocks do not return.
     Hanging,
     /// One has begun.
@@ -177,6 +179,9 @@ impl BucketCalls for Folder {
 
     /// Each page has two names.
     fn list_page(&self, tag: &str, from: Option<String>) -> Result<NamePage, BucketError> {
+        if *self.mood.lock() == Mood::Secretive {
+            return Err(BucketError::Refused("it may not list".into()));
+        }
         let (prefix, mut files) = (self.enter(&format!("{tag}/"), 0)?, self.disk.list().unwrap());
         files.sort();
         let own = files.iter().filter_map(|file| file.strip_prefix(&prefix));

@@ -34,6 +34,20 @@ impl ColdRig {
 }
 
 #[test]
+fn a_purge_waits_for_a_listing_that_fails_but_not_for_one_that_is_refused() {
+    for (mood, is_refused) in [(Mood::Secretive, true), (Mood::Down, false)] {
+        let dir = record::memory();
+        let (mut rig, _) = ColdRig::filled(dir.path());
+        rig.settle();
+        rig.bucket.set(mood);
+        rig.store.blocks().purge();
+        rig.work();
+        let found = rig.store.cold_report().unknown;
+        assert_eq!((found.purge, found.is_refused), (is_refused.into(), is_refused));
+    }
+}
+
+#[test]
 fn a_full_bucket_shrinks_although_more_than_half_of_it_is_live() {
     let dir = record::memory();
     let (mut rig, mut world) = ColdRig::filled(dir.path());
