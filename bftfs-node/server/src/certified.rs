@@ -59,8 +59,9 @@ pub enum Unproven {
     )]
     Unsigned,
     #[error(
-        "the cluster file does not know which keys its signers had. They have changed too often \
-         since, or the cluster has gone back to an earlier state: use an older cluster file"
+        "it is unproven, since the cluster file does not know which keys its signers had. They \
+         have changed too often since, or the cluster has gone back to an earlier state. Keep it, \
+         and use an older cluster file, from before the backup, with --signed-by"
     )]
     Forgotten,
 }

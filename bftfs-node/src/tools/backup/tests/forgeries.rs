@@ -193,13 +193,52 @@ fn forgotten_signers_are_no_damage_and_hide_none() {
     assert_eq!(recent.check(&world.file), Err(Unproven::Unsigned));
 }
 
+#[derive(Parser)]
+struct Line {
+    #[command(flatten)]
+    backup: Backup,
+}
+
+#[test]
+fn an_earlier_file_proves_the_oldest_monthly_backup_after_weekly_rounds() {
+    let (mut world, mut files) = (World::new(), Vec::new());
+    for week in 0..60 {
+        (0..4).for_each(|_| world.refresh());
+        world.time += 6 * DAY;
+        if week % 4 == 3 {
+            world.write(0, 600);
+            world.back_up();
+        } else {
+            world.time += DAY;
+        }
+        files.push(world.file.clone());
+    }
+    let (dir, path) = (world.backups(), world.dir.path().join("trusted.toml"));
+    let command = |words: &[&str]| {
+        run(&Line::parse_from([&["backup"], words, &[dir.to_str().unwrap()]].concat()).backup)
+    };
+    let check = |file: &ClusterFile| {
+        fs::write(&path, file.to_toml()).unwrap();
+        command(&["verify", "--signed-by", path.to_str().unwrap()]).map_err(|why| why.to_string())
+    };
+    assert_eq!(command(&["prune", "--keep-monthly", "12"]).unwrap(), ExitCode::SUCCESS);
+    assert!(check(&world.file).unwrap_err().starts_with("no damage was found"));
+    let found = verify(&world.open(&dir), &world.file, None).unwrap();
+    let (oldest, why) = (&found.backups[0].name, found.backups[0].unchecked.as_ref().unwrap());
+    assert!(found.backups.len() == 12 && !found.is_damaged(), "{found:?}");
+    assert!(why.contains("unproven") && why.contains("--signed-by"), "{why}");
+
+    let restore = |file| world.restore_from(world.open(&dir), Some(oldest.clone()), file, false);
+    assert!(restore(&world.file).unwrap_err().contains("unproven"));
+    // Any file from before the backup will do.
+    for earlier in [&world.first, &files[2]] {
+        assert_eq!(check(earlier), Ok(ExitCode::SUCCESS));
+        restore(earlier).unwrap();
+    }
+}
+
 #[test]
 fn verify_accepts_former_keys_only_on_request() {
-    #[derive(Parser)]
-    struct Line {
-        #[command(flatten)]
-        backup: Backup,
-    }
     let mut world = with_backup();
     (0..4).for_each(|_| world.refresh());
     let (dir, file) = (world.backups(), world.dir.path().join("present.toml"));
