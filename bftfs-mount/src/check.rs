@@ -25,6 +25,9 @@ use crate::request_timeout;
 const PATIENCE: Duration = Duration::from_secs(3);
 /// The pause between looks at the last replicas, after a quorum has answered.
 const REST: Duration = Duration::from_millis(500);
+const OUTDATED: &str = "of the changes of replicas, and cannot be written. After more of them, no \
+    mount can start with it: make it and its directory writable, or replace it with the file from \
+    `bftfs-node admin set NAME --out FILE`";
 
 /// Prints which replicas answer, and how fast the cluster and the mount do. Returns whether the
 /// cluster works.
@@ -57,6 +60,12 @@ pub fn run(cli: &Cli) -> anyhow::Result<bool> {
     say(&format!("kernel       {}", kernel(&uname().release().to_string_lossy())));
     if let Some(warning) = request_timeout::warning() {
         say(&format!("warning      {warning}"));
+    }
+    let members = client.members();
+    ClusterFile::update_of(cluster.id, &cli.cluster, &members);
+    let written = ClusterFile::load(&cli.cluster).unwrap_or(cluster).members.generation;
+    if let missed @ 1.. = members.generation.saturating_sub(written) {
+        say(&format!("warning      {} lacks {missed} {OUTDATED}", cli.cluster.display()));
     }
     // Otherwise the session expires.
     let _closed = client.close_blocking();

@@ -72,8 +72,9 @@ impl ClusterFile {
             Ok(false) => {}
             Ok(true) => info!("{} names the changed replicas now", path.display()),
             Err(error) => warn!(
-                "cannot write the changed replicas to {}: {error}. Replace it with that of another \
-                 member before the next start",
+                "cannot write the changed replicas to {}: {error}. Make it and its directory \
+                 writable, or replace it before the next start. A replica takes that of another \
+                 one; for a client, an administrator runs `bftfs-node admin set NAME --out FILE`",
                 path.display()
             ),
         }

@@ -3,12 +3,13 @@
 mod damage;
 
 use std::fs;
+use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use bftfs_dev::MountMode;
+use bftfs_dev::{MountMode, find};
 
 use crate::admin::admin;
 use crate::failover::{goes_on, nothing_is_lost};
@@ -87,6 +88,27 @@ fn all_replicas_are_replaced_under_a_mount() {
         // Everybody finds the others again, though no address of the first cluster file is left.
         mount.unmount()?;
         all_find_each_other_again(lab)
+    });
+}
+
+#[test]
+fn a_check_warns_of_a_cluster_file_that_cannot_follow_the_replicas() {
+    with_cluster(4, |lab| {
+        let [cluster, certificate, key] = lab.cluster.client_files("dev");
+        // Not even root can write the second: the name of its successor would be too long.
+        let copies = ["writable".into(), "x".repeat(255)].map(|name| cluster.with_file_name(name));
+        copies.iter().try_for_each(|copy| fs::copy(&cluster, copy).map(drop))?;
+        lab.cluster.replace(3)?;
+        for (copy, warns) in copies.iter().zip([false, true]) {
+            let mut check = Command::new(find("bftfs-mount")?);
+            check.arg("--check").arg("--cluster").arg(copy).arg("--cert").arg(&certificate);
+            let output = check.arg("--key").arg(&key).arg(lab.cluster.dir()).output()?;
+            let said = String::from_utf8(output.stdout)?;
+            ensure!(output.status.success(), "{said}");
+            ensure!(said.contains("lacks 1 of the changes of replicas") == warns, "{said}");
+            ensure!(said.contains("admin set NAME --out FILE") == warns, "{said}");
+        }
+        Ok(())
     });
 }
 
