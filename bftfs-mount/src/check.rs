@@ -46,7 +46,9 @@ pub fn run(cli: &Cli) -> anyhow::Result<bool> {
     }
     replicas(&cluster, &readiness).lines().for_each(say);
     let days = identity.days_left().unwrap_or_default();
-    say(&format!("certificate  {} is valid for {days} more days", cli.cert.display()));
+    let valid = format!("is valid for {days} more days");
+    let valid = if cluster.is_joint() { "does not expire" } else { &valid };
+    say(&format!("certificate  {} {valid}", cli.cert.display()));
     let call = Call { credentials: Credentials::default(), operation: Operation::Null };
     let start = Instant::now();
     let answer = client.call_blocking(call.encode(), How::Ordered, PATIENCE);

@@ -259,6 +259,8 @@ fn a_replica_reports_its_status_and_stops_on_sigterm() {
     assert!(number("last_executed") >= 2, "a session and a directory");
     assert!(number("fsyncs") >= 2);
     assert!((364..=365).contains(&number("certificate_days")), "it was made now, for a year");
+    assert!(matches!(status["certificates"]["client 1"].as_u64(), Some(364 | 365)), "{status}");
+    assert!(status["certificates"]["CA"].as_u64() > Some(365), "{status}");
     for name in ["messages_sent", "messages_received", "bytes_sent", "bytes_received", "cpu_us"] {
         assert!(number(name) > 0, "{name}");
     }

@@ -27,7 +27,7 @@ struct Machine {
     /// The directory of this machine; created if necessary
     #[arg(long, default_value = DIR)]
     dir: PathBuf,
-    /// Days until its certificates expire
+    /// Days for which programs up to 0.4.0 accept its certificates. Later ones ignore the dates
     #[arg(long, default_value_t = 365, value_parser = parse_days)]
     days: u32,
 }

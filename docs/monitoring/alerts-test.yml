@@ -10,6 +10,10 @@ tests:
         values: 0x15
       - series: bftfs_certificate_validity_seconds{instance="b", job="bftfs-node"}
         values: 2505600x15
+      - series: bftfs_seen_certificate_validity_seconds{instance="b", owner="client 5"}
+        values: 2505600x15
+      - series: bftfs_seen_certificate_validity_seconds{instance="b", owner="CA"}
+        values: 2592000x15
       - series: bftfs_ready{instance="b", job="bftfs-node"}
         values: 1x5 0x10
     alert_rule_test:
@@ -35,6 +39,12 @@ tests:
           - exp_labels: {severity: warning, instance: b, job: bftfs-node}
             exp_annotations:
               summary: The certificate at b expires in 29d 0h 0m 0s
+      - eval_time: 1m
+        alertname: BftfsSeenCertificateExpires
+        exp_alerts:
+          - exp_labels: {severity: warning, owner: client 5}
+            exp_annotations:
+              summary: The certificate of client 5 expires in 29d 0h 0m 0s
   # A mount loses changes and dies. Another one misses a single scrape.
   - interval: 1m
     input_series:

@@ -157,3 +157,8 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The certificate at {{ $labels.instance }} expires in {{ humanizeDuration $value }}
+      - alert: BftfsSeenCertificateExpires
+        expr: min by (owner) (bftfs_seen_certificate_validity_seconds) < 30 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: The certificate of {{ $labels.owner }} expires in {{ humanizeDuration $value }}

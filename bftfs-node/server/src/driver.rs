@@ -36,7 +36,7 @@ use crate::members::MemberWatch;
 use crate::ops::organisations::Organisations;
 use crate::ops::stall::Stall;
 use crate::ops::watch::Watch;
-use crate::ops::{Agreed, Order, Purging, Reception, StatusReport, Verdict, caught, cpu_us};
+use crate::ops::{Agreed, CA, Order, Purging, Reception, StatusReport, Verdict, caught, cpu_us};
 use crate::site::site;
 use crate::startup::Node;
 use crate::writer::{BlockServer, Done, JournalWriter};
@@ -517,7 +517,9 @@ impl Driver {
     }
 
     fn report(&mut self) -> StatusReport {
-        let own_days = self.identity.days_left();
+        let (own_days, ca_days) = (self.identity.days_left(), self.ca.as_deref().map(days_left));
+        let seen = self.links.certificate_days().into_iter();
+        let seen = seen.map(|(member, days)| (member.to_string(), days));
         let (replica, counters) = (self.replica.status(), self.links.counters());
         let (sent, received) = (counters.total_sent(), counters.total_received());
         let now = self.clock.now().wall;
@@ -553,7 +555,8 @@ impl Driver {
             fsyncs: self.journal.syncs(),
             cpu_us: cpu_us(),
             log_lines_dropped: bftfs_ops::log::dropped_lines(),
-            certificate_days: self.ca.iter().map(|ca| days_left(ca)).fold(own_days, Option::min),
+            certificate_days: ca_days.into_iter().fold(own_days, Option::min),
+            certificates: seen.chain(ca_days.flatten().map(|days| (CA.into(), days))).collect(),
             disk: self.replica.disk(),
             store: self.blocks.report(),
             store_read_bytes: self.blocks.read_bytes(),

@@ -19,7 +19,7 @@ use bftfs_proto::types::ReplicaId;
 use tokio::sync::{mpsc, oneshot};
 use tracing::info;
 
-pub(crate) use report::{Agreed, StatusReport, caught, cpu_us};
+pub(crate) use report::{Agreed, CA, StatusReport, caught, cpu_us};
 pub use report::{Caught, Purging};
 pub use verdict::{Health, Verdict};
 pub use views::view_name;

@@ -19,6 +19,8 @@ use serde::Deserialize;
 
 /// Interval at which `--watch` asks again.
 const PERIOD: Duration = Duration::from_secs(1);
+/// A certificate with so many days left has no expiry: it ends in the year 9999.
+const LASTING_DAYS: i64 = 1_000_000;
 /// Moves the cursor to the top left corner and clears the screen.
 const CLEAR: &str = "\x1b[H\x1b[J";
 
@@ -198,7 +200,10 @@ impl Seen {
         if let refused @ 1.. = self.store.refused {
             line("REFUSED", format!("{refused} blocks cannot be read from the bucket"));
         }
-        let days = self.certificate_days.map(|days| format!("{days} days left"));
+        let days = self.certificate_days.map(|days| match days {
+            LASTING_DAYS.. => "does not expire".to_owned(),
+            _ => format!("{days} days left"),
+        });
         line("certificate", days.unwrap_or_else(|| "cannot be read".to_owned()));
         let Self { version, level, agreed_level, .. } = self;
         let below = self.below_level.iter();

@@ -10,7 +10,7 @@ use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bftfs_proto::auth::{PublicKey, Signer};
 use bftfs_proto::config::REPLICAS_MAX;
@@ -34,6 +34,10 @@ const ED25519_SPKI_PREFIX: [u8; 12] =
     [0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00];
 /// Permission bits that give others than the owner access to a private key.
 const LAX_MODE: u32 = 0o077;
+/// From 1970 to the end of 9999, which means no expiry (RFC 5280 section 4.1.2.5).
+const ALWAYS: Validity = Validity { from: 0, to: 253_402_300_799 };
+/// A certificate should be renewed when it has fewer days left.
+pub const RENEWAL_DAYS: i64 = 30;
 
 /// Why a certificate and key cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -217,7 +221,7 @@ impl Certificate {
         fits.then_some(chain)
     }
 
-    fn parse(der: &CertificateDer<'_>) -> Option<Self> {
+    pub(crate) fn parse(der: &CertificateDer<'_>) -> Option<Self> {
         let (_, x509) = X509Certificate::from_der(der).ok()?;
         let dates = x509.validity();
         let validity =
@@ -277,9 +281,27 @@ pub(crate) fn replica_named(der: &CertificateDer<'_>) -> Option<ReplicaId> {
     named.filter(|id| (id.0 as usize) < REPLICAS_MAX)
 }
 
+fn is_self_issued(der: &CertificateDer<'_>) -> bool {
+    X509Certificate::from_der(der).is_ok_and(|(_, x509)| x509.issuer() == x509.subject())
+}
+
+/// Signs a certificate with the key and the DNS names of `old` that is valid by every clock.
+fn lasting(
+    old: &CertificateDer<'_>,
+    key: &PrivatePkcs8KeyDer<'_>,
+) -> Result<CertificateDer<'static>, rcgen::Error> {
+    let mut params = rcgen::CertificateParams::new(names(old).unwrap_or_default())?;
+    params.distinguished_name.push(rcgen::DnType::CommonName, "bftfs member");
+    params.not_before = rcgen::date_time_ymd(1970, 1, 1);
+    params.not_after = params.not_before + Duration::from_secs(ALWAYS.to.unsigned_abs());
+    Ok(params.self_signed(&rcgen::KeyPair::try_from(key)?)?.into())
+}
+
 /// A certificate with its private key.
 pub struct Identity {
     path: PathBuf,
+    /// Whether `chain` is not that of the file, but one that never expires.
+    pub(crate) lasts: bool,
     pub(crate) chain: Vec<CertificateDer<'static>>,
     key: PrivatePkcs8KeyDer<'static>,
     signer: Signer,
@@ -293,14 +315,17 @@ impl fmt::Debug for Identity {
 }
 
 impl Identity {
-    /// Reads a certificate and its key, both PEM.
+    /// Reads a certificate and its key, both PEM. The dates of a self-signed certificate, as in a
+    /// joint cluster, do not count. Peers up to 0.4.0 check them, so it is signed anew in memory.
     ///
     /// # Errors
     /// If one cannot be read or parsed, others have access to the key, the two do not belong
-    /// together, or the certificate is not valid now.
+    /// together, or the certificate of a CA is not valid now.
     pub fn load(certificate: &Path, key: &Path) -> Result<Self, IdentityError> {
         let leaf = Certificate::load(certificate)?;
-        if !leaf.validity.contains(SystemTime::now()) {
+        let mut chain = load_chain(certificate)?;
+        let lasts = is_self_issued(&chain[0]);
+        if !lasts && !leaf.validity.contains(SystemTime::now()) {
             let path = certificate.into();
             return Err(IdentityError::OutOfDate { path, validity: leaf.validity });
         }
@@ -310,9 +335,14 @@ impl Identity {
             let (key, certificate) = (key.into(), certificate.into());
             return Err(IdentityError::Mismatch { key, certificate });
         }
+        if lasts {
+            let bad = |_| IdentityError::BadCertificate { path: certificate.into() };
+            chain = vec![lasting(&chain[0], &der).map_err(bad)?];
+        }
         Ok(Self {
             path: certificate.into(),
-            chain: load_chain(certificate)?,
+            lasts,
+            chain,
             key: der,
             signer,
             reset_key: blake3::derive_key("bftfs/1 stateless reset", &seed),
@@ -326,10 +356,10 @@ impl Identity {
     }
 
     /// Returns the whole days until the certificate that is in the file now expires, if it can be
-    /// read.
+    /// read. A self-signed one lasts until the year 9999.
     #[must_use]
     pub fn days_left(&self) -> Option<i64> {
-        days_left(&self.path)
+        if self.lasts { Some(ALWAYS.days_left(SystemTime::now())) } else { days_left(&self.path) }
     }
 
     pub(crate) fn private_key(&self) -> PrivateKeyDer<'static> {

@@ -163,6 +163,8 @@ struct Shared {
     /// Whether each connection begins with a question for the members.
     asks_first: bool,
     compressing: Compressing,
+    /// The file of the own certificate, if that expires.
+    certificate: Option<PathBuf>,
 }
 
 /// A handle to the links. Clones share them.
@@ -262,12 +264,14 @@ impl Links {
             turns: AtomicU64::new(0),
             asks_first,
             compressing: Compressing::default(),
+            certificate: (!file.is_joint()).then(|| identity.path().into()),
             peers,
             refusals,
         });
         let watch = |path: PathBuf, remedy| tokio::spawn(presented::watch(path, remedy));
-        let mut tasks = vec![watch(identity.path().into(), presented::RENEW).abort_handle()];
+        let mut tasks = Vec::new();
         if !file.is_joint() {
+            tasks.push(watch(identity.path().into(), presented::RENEW).abort_handle());
             tasks.push(watch(file.ca_path(), presented::REPLACE_CA).abort_handle());
         }
         for target in targets {
@@ -459,6 +463,13 @@ impl Links {
         self.shared.peers().reached.contains(&replica)
     }
 
+    /// Returns the whole days left of the certificate that each member has shown last, also if it
+    /// has gone since. Revoked and replaced keys are left out, and all in a joint cluster.
+    #[must_use]
+    pub fn certificate_days(&self) -> BTreeMap<Principal, i64> {
+        self.shared.members.days_left()
+    }
+
     /// Returns the counters of messages and refusals.
     #[must_use]
     pub fn counters(&self) -> CounterReport {
@@ -517,6 +528,7 @@ impl Shared {
     /// closed: the replica has restarted or lost it. Fails if a client has too many connections or
     /// its access was revoked, or if another machine has the replica's place.
     fn register(&self, connection: &Arc<Connection>) -> Result<(), Code> {
+        self.members.see(connection.peer, connection.certificate());
         let mut peers = self.peers();
         match connection.peer {
             // It may have been replaced since the handshake.

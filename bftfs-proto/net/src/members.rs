@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use bftfs_proto::auth::PublicKey;
 use bftfs_proto::config::{CHAIN_STEPS_MAX, MESSAGE_STEPS_MAX};
@@ -15,7 +15,7 @@ use tokio::sync::watch;
 use tracing::{info, warn};
 
 use crate::cluster_file::{ClusterFile, ClusterFileError};
-use crate::identity::public_key;
+use crate::identity::{Certificate, public_key};
 use crate::reread::Reread;
 
 /// The cluster file is read again at most this often, regardless of how many unknown peers connect.
@@ -55,6 +55,8 @@ struct State {
     reloaded: Option<Instant>,
     /// The replicas whose chain begins too late for this node, and what to say about it.
     out_of_reach: BTreeMap<ReplicaId, String>,
+    /// The certificate of the CA that each member has shown last.
+    seen: BTreeMap<Principal, Certificate>,
 }
 
 impl State {
@@ -104,9 +106,9 @@ impl Members {
         let keys = replicas.chain(clients).collect();
         let (standings, added) = (BTreeMap::new(), Vec::new());
         let (file, count) = (file.clone(), watch::Sender::new(file.replicas.len()));
-        let out_of_reach = BTreeMap::new();
+        let (out_of_reach, seen, is_behind) = (BTreeMap::new(), BTreeMap::new(), false);
         let state =
-            State { file, keys, standings, is_behind: false, added, reloaded: None, out_of_reach };
+            State { file, keys, standings, is_behind, added, reloaded: None, out_of_reach, seen };
         Self { state: Mutex::new(state), count, reads: Reread::new() }
     }
 
@@ -185,6 +187,27 @@ impl Members {
             self.reload(&mut state);
         }
         state.find(&key)
+    }
+
+    /// Notes the certificate with which a member has completed a handshake.
+    pub(crate) fn see(&self, member: Principal, certificate: Option<Certificate>) {
+        let mut state = self.state();
+        let dated = certificate.filter(|_| !state.file.is_joint());
+        state.seen.extend(dated.map(|certificate| (member, certificate)));
+    }
+
+    /// The whole days that the noted certificates have left, if their keys still let anybody in.
+    pub(crate) fn days_left(&self) -> BTreeMap<Principal, i64> {
+        let State { seen, keys, standings, .. } = &*self.state();
+        let counts = |(member, Certificate { key, .. }): &(&Principal, &Certificate)| match member {
+            Principal::Client(id) if standings.get(id).is_some_and(|it| it.revoked) => false,
+            Principal::Client(id) if let Some(own) = standings.get(id).and_then(|it| it.key) => {
+                own == *key
+            }
+            _ => keys.get(key) == Some(member),
+        };
+        let now = SystemTime::now();
+        seen.iter().filter(counts).map(|(who, it)| (*who, it.validity.days_left(now))).collect()
     }
 
     /// Whether the client's access was revoked.

@@ -1,5 +1,5 @@
 //! The certificate that this end presents. It is read from its file again, so that a renewed
-//! certificate is used without a restart.
+//! certificate of a CA is used without a restart.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -13,13 +13,14 @@ use rustls::sign::CertifiedKey;
 use rustls::{Error, SignatureScheme};
 use tracing::{error, info, warn};
 
-use crate::identity::{Certificate, Identity, days_left};
+use crate::identity::{Certificate, Identity, RENEWAL_DAYS, days_left};
 use crate::reread::Reread;
 
 /// Resolves the certificate for each handshake.
 #[derive(Debug)]
 pub(crate) struct Presented {
-    path: PathBuf,
+    /// `None` if the certificate never expires.
+    path: Option<PathBuf>,
     current: Mutex<Arc<CertifiedKey>>,
     renewals: Reread<Option<Vec<CertificateDer<'static>>>>,
 }
@@ -28,7 +29,8 @@ impl Presented {
     pub(crate) fn new(identity: &Identity, provider: &CryptoProvider) -> Result<Self, Error> {
         let key = provider.key_provider.load_private_key(identity.private_key())?;
         let current = Mutex::new(Arc::new(CertifiedKey::new(identity.chain.clone(), key)));
-        Ok(Self { path: identity.path().into(), current, renewals: Reread::new() })
+        let path = (!identity.lasts).then(|| identity.path().into());
+        Ok(Self { path, current, renewals: Reread::new() })
     }
 
     /// Returns the certificate in the file, if it has the same key and is valid now; otherwise the
@@ -37,7 +39,7 @@ impl Presented {
         let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
         let old = current.clone();
         let renewed = move |path: &Path| Certificate::renewed(path, &old.cert);
-        if let Some(chain) = self.renewals.get(&self.path, renewed).flatten() {
+        if let Some(chain) = self.path.as_ref().and_then(|path| self.renewals.get(path, renewed)?) {
             *current = Arc::new(CertifiedKey::new(chain, current.key.clone()));
         }
         current.clone()
@@ -61,7 +63,7 @@ impl ResolvesClientCert for Presented {
 }
 
 /// Days before the expiry of the certificate at which a warning is logged.
-const WARNINGS: [i64; 4] = [30, 7, 1, 0];
+const WARNINGS: [i64; 4] = [RENEWAL_DAYS, 7, 1, 0];
 /// How to renew the certificate.
 pub(crate) const RENEW: &str =
     "renew it with `bftfs-certs renew` and replace the file; no restart is needed";

@@ -5,16 +5,17 @@
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use rustls::client::WebPkiServerVerifier;
 use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms};
-use rustls::pki_types::CertificateDer;
+use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::{CertificateError, Error, RootCertStore};
 
 use crate::cluster_file::ClusterFile;
-use crate::identity::{IdentityError, load_chain};
+use crate::identity::{Certificate, IdentityError, load_chain};
 use crate::reread::Reread;
 
 /// Why TLS cannot be set up.
@@ -83,6 +84,14 @@ impl Roots {
             *current = Arc::new(verifiers);
         }
         Ok(current.clone())
+    }
+
+    /// The time at which a peer's certificate must be valid. Without a CA its owner can choose any
+    /// dates, so they keep nobody out, and its own first second is taken.
+    pub(crate) fn time(&self, leaf: &CertificateDer<'_>, now: UnixTime) -> UnixTime {
+        let own = Certificate::parse(leaf).filter(|_| self.ca.is_none());
+        let first = own.and_then(|own| own.validity.from.try_into().ok());
+        first.map_or(now, |first| UnixTime::since_unix_epoch(Duration::from_secs(first)))
     }
 
     /// The algorithms with which a peer may prove that it has its key.

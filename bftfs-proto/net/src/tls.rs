@@ -1,5 +1,5 @@
-//! Mutual TLS 1.3. A peer's certificate must be valid now, have the key that is pinned for the
-//! expected member, and be signed by the cluster's CA or, in a joint cluster, by that key.
+//! Mutual TLS 1.3. A peer's certificate must have the key that is pinned for the expected member.
+//! It must be valid now and signed by the cluster's CA or, in a joint cluster, signed by that key.
 
 use std::fmt;
 use std::sync::Arc;
@@ -195,6 +195,7 @@ impl ClientCertVerifier for AcceptorsVerifier {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         let refuse = |why: String| self.counters.reject(None, why);
+        let now = self.roots.time(end_entity, now);
         let chained = self
             .roots
             .of(end_entity)
@@ -257,6 +258,7 @@ impl ServerCertVerifier for DialersVerifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
+        let now = self.roots.time(end_entity, now);
         let chained = self.roots.of(end_entity).and_then(|roots| {
             let verifier = &roots.acceptors;
             verifier.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)
@@ -290,3 +292,6 @@ impl ServerCertVerifier for DialersVerifier {
         self.roots.algorithms().supported_schemes()
     }
 }
+
+#[cfg(test)]
+mod tests;

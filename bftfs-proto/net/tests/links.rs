@@ -4,6 +4,8 @@
 mod addresses;
 #[path = "links/compression.rs"]
 mod compression;
+#[path = "links/expiry.rs"]
+mod expiry;
 #[path = "links/files.rs"]
 mod files;
 #[path = "links/joint.rs"]

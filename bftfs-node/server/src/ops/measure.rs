@@ -133,6 +133,11 @@ pub(super) fn peers(report: &StatusReport, metrics: &mut Metrics) {
             metrics.count("rejects", help, &[("peer", peer), ("reason", why)], *n);
         }
     }
+    for (owner, days) in &report.certificates {
+        let help = "Time until the certificate that was seen last expires, in whole days";
+        let seconds = 86400.0 * f64::from(i32::try_from(*days).unwrap_or(i32::MAX));
+        metrics.gauge("seen_certificate_validity_seconds", help, &[("owner", owner)], seconds);
+    }
     let help = "Proofs against faulty members, which `bftfs-node evidence` shows";
     metrics.gauge("proofs", help, &[], number(report.proofs.len() as u64));
     for (peer, reasons) in &report.caught {

@@ -9,6 +9,7 @@ use bftfs_fs::{Capacity, DiskSpace, agreed_capacity, approvals, registry, report
 use bftfs_host::CheckpointRequests;
 use bftfs_net::Links;
 use bftfs_net::counters::CounterReport;
+use bftfs_net::input::printable;
 use bftfs_proto::config::{CHECKPOINT_INTERVAL_SEQS, quorum};
 use bftfs_proto::replica::ReplicaStatus;
 use bftfs_proto::types::{ClientId, Principal, ReplicaId, Wall};
@@ -28,6 +29,8 @@ use crate::reservations::ReservationReport;
 
 /// The lag above which a replica is not ready, in batches.
 const LAG_MAX: u64 = CHECKPOINT_INTERVAL_SEQS;
+/// The owner of the CA's certificate in a report.
+pub(crate) const CA: &str = "CA";
 const STALLED: &str = "it is stalled: check its disk and log";
 
 /// The state of a replica and its counters since the start.
@@ -82,6 +85,8 @@ pub(crate) struct StatusReport {
     pub(crate) log_lines_dropped: u64,
     /// Whole days until its certificate or that of the CA expires.
     pub(crate) certificate_days: Option<i64>,
+    /// The same for the CA, and for the certificate that each member has shown last.
+    pub(crate) certificates: BTreeMap<String, i64>,
     pub(crate) disk: DiskReport,
     pub(crate) store: StoreReport,
     /// Bytes of blocks that were read from packs, except for scrubbing and cleaning.
@@ -202,6 +207,11 @@ impl StatusReport {
             self.connected.iter().filter(|who| who.starts_with("client")).filter(is_faulty);
         let late = self.agreed.history.schedules.iter().filter(|schedule| schedule.late);
         let low = self.agreed.reservations.iter().filter(|reservation| reservation.low);
+        let ca_days = self.certificates.get(CA);
+        let named = |(who, days): (&String, &i64)| {
+            let name = self.agreed.names.get(who).map(|name| format!(" ({})", printable(name)));
+            (format!("{who}{}", name.unwrap_or_default()), *days)
+        };
         let facts = Facts {
             seats: (0..).zip(&self.agreed.disks).map(seat).collect(),
             organisations: self.agreed.organisations.clone(),
@@ -215,7 +225,8 @@ impl StatusReport {
             damaged_blocks: self.store.contents.damaged - self.store.contents.refused,
             refused_blocks: self.store.contents.refused,
             cold_problem: self.store.cold.as_ref().and_then(|cold| cold.problem.clone()),
-            certificate_days: self.certificate_days,
+            certificate_days: self.certificate_days.filter(|days| Some(days) != ca_days),
+            certificates: self.certificates.iter().map(named).collect(),
             used_percent: self.agreed.used_percent(),
             waiting_approvals: self.agreed.waiting_approvals,
             late_schedules: late.map(|schedule| schedule.name.clone()).collect(),

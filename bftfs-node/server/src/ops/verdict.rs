@@ -2,15 +2,15 @@
 //! done? The command `status`, the page and the metrics all show this one answer.
 
 use bftfs_fs::DiskSpace;
+use bftfs_net::identity::RENEWAL_DAYS;
 use bftfs_net::input::printable;
 use bftfs_proto::config::quorum;
 use bftfs_proto::replica::SlowPrimary;
 use serde::{Deserialize, Serialize};
 
+use super::report::CA;
 use crate::history::NO_DELEGATIONS;
 
-/// A certificate should be renewed when it has fewer days left.
-const RENEWAL_DAYS: i64 = 30;
 /// The part of the capacity, in percent, above which it is nearly used up.
 const FULL_PERCENT: u64 = 90;
 /// A primary stands out with so many more slow views than any other. In a cluster that is merely
@@ -81,6 +81,8 @@ pub(crate) struct Facts {
     pub(crate) refused_blocks: usize,
     pub(crate) cold_problem: Option<String>,
     pub(crate) certificate_days: Option<i64>,
+    /// The owners of the other certificates, with the days left.
+    pub(crate) certificates: Vec<(String, i64)>,
     /// The largest part of the bytes, inodes or memory that is in use, in percent.
     pub(crate) used_percent: u64,
     pub(crate) waiting_approvals: usize,
@@ -109,6 +111,7 @@ impl Facts {
         let faults = self.seats.iter().filter(|seat| seat.trouble.is_some()).count();
         let faults_tolerated = if heard < needed { 0 } else { f.saturating_sub(faults) };
         let mut advice = self.advice();
+        advice.extend(self.expiring());
         advice.sort_by_key(|(health, _)| std::cmp::Reverse(*health));
         let worst = advice.first().map_or(Health::Good, |(health, _)| *health);
         let margin = match faults_tolerated {
@@ -165,6 +168,16 @@ impl Facts {
             )),
         });
         files.chain(disks)
+    }
+
+    /// The certificates of others that expire soon. A client can go on showing an old one, so that
+    /// leaves the cluster healthy.
+    fn expiring(&self) -> impl Iterator<Item = (Health, String)> {
+        self.certificates.iter().filter(|(_, days)| *days < RENEWAL_DAYS).map(|(who, days)| {
+            let health = if who.starts_with("client") { Health::Good } else { Health::Warning };
+            let cure = if who == CA { "new-ca" } else { "renew" };
+            (health, format!("the certificate of {who} has {days} days left: `bftfs-certs {cure}`"))
+        })
     }
 
     fn advice(&self) -> Vec<(Health, String)> {
@@ -345,6 +358,20 @@ mod tests {
     fn a_replica_that_is_kept_from_voting_is_advised_a_new_key() {
         let advice = Facts { lacks_recovery_bounds: true, ..cluster(4, &[]) }.verdict().advice;
         assert!(advice.concat().contains("give it a new key"), "{advice:?}");
+    }
+
+    #[test]
+    fn certificates_are_named_and_those_of_clients_leave_the_cluster_healthy() {
+        for (who, health, cure) in [
+            ("client 5 (alice)", Health::Good, "renew"),
+            ("replica 1", Health::Warning, "renew"),
+            (CA, Health::Warning, "new-ca"),
+        ] {
+            let certificates = vec![("replica 2".into(), 30), (who.into(), 29)];
+            let verdict = Facts { certificates, ..cluster(4, &[]) }.verdict();
+            let advice = format!("the certificate of {who} has 29 days left: `bftfs-certs {cure}`");
+            assert_eq!((verdict.health, verdict.advice), (health, vec![advice]));
+        }
     }
 
     #[test]

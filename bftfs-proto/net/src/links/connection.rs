@@ -26,7 +26,7 @@ use super::precedence::Precedence;
 use super::{Code, Event, Shared, silence};
 use crate::counters::kind;
 use crate::frame::{Decoder, Encoded, Parcel, pack};
-use crate::identity::public_key;
+use crate::identity::{Certificate, public_key};
 use crate::members::Members;
 use crate::version;
 
@@ -239,6 +239,15 @@ impl Connection {
     /// Whether its certificate still lets the peer in.
     pub(super) fn is_admitted(&self, members: &Members) -> bool {
         is_from(&self.quic, members, self.peer)
+    }
+
+    /// What the peer has shown in the handshake.
+    pub(super) fn certificate(&self) -> Option<Certificate> {
+        Certificate::parse(&leaf(&self.quic)?)
+    }
+
+    pub(super) fn address(&self) -> std::net::SocketAddr {
+        self.quic.remote_address()
     }
 
     /// Whether the key of the peer was known when it connected.

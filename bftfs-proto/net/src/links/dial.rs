@@ -5,7 +5,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use bftfs_proto::types::{Principal, ReplicaId};
 use quinn::ConnectionError;
@@ -16,6 +16,7 @@ use super::connection::{self, Connection};
 use super::route::Route;
 use super::{Code, Event, Shared, silence, strangers};
 use crate::clock::nanos;
+use crate::identity::{RENEWAL_DAYS, days_left};
 use crate::tls::replica_name;
 
 /// The pause after the first failure; it doubles up to [`PAUSE_MAX`].
@@ -34,6 +35,8 @@ const REPLACEMENT_ATTEMPT: Duration = Duration::from_millis(500);
 /// A replica that was reached by its name is dialled at its agreed address this often. Whoever
 /// controls the name may have put a slow relay in between.
 const DETOUR: Duration = Duration::from_secs(30);
+/// How often the own certificate is read while one expires soon, and otherwise.
+const RENEWAL_CHECKS: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(3600)];
 /// Why there is no link to a replica that came while this node slept.
 const UNKNOWN: &str = "its key is not in the cluster file, and nobody has shown yet how it came";
 
@@ -130,6 +133,7 @@ impl Dialler {
                 let replacement = tokio::select! {
                     reason = &mut life => return reason,
                     replacement = self.replacement(&connection, route) => replacement,
+                    never = self.show_renewals(&connection) => never,
                 };
                 connection.close(Code::Replaced, "replaced by a newer connection");
                 // The old connection must report `Disconnected` before the new one reports
@@ -138,6 +142,30 @@ impl Dialler {
                 replacement
             };
             connection = replacement;
+        }
+    }
+
+    /// Certificates travel only in handshakes, and a replica warns of the last that it saw. So one
+    /// more is made when the own certificate was renewed, and daily while one expires soon. `old`
+    /// is not given up for it: it may be all that a member with an expired certificate has.
+    async fn show_renewals(&self, old: &Connection) -> Arc<Connection> {
+        let Some(path) = &self.shared.certificate else { return std::future::pending().await };
+        let peer = old.certificate().filter(|_| matches!(self.shared.me, Principal::Replica(_)));
+        let peer = || peer.as_ref().map(|it| it.validity.days_left(SystemTime::now()));
+        let mut before = [days_left(path), peer()];
+        loop {
+            // Two days early, so that one that was renewed in time causes no warning.
+            let is_due = before.iter().flatten().any(|days| *days < RENEWAL_DAYS + 2);
+            sleep(RENEWAL_CHECKS[usize::from(!is_due)]).await;
+            let now = [days_left(path), peer()];
+            if (now[0] > before[0] || is_due && now != before)
+                && let Ok(new) = self.dial(old.address(), ATTEMPT).await
+            {
+                // Its first stream tells that it has seen the certificate.
+                let _seen = timeout(ATTEMPT, new.accept()).await;
+                new.close(Code::Replaced, "it only showed the certificates");
+            }
+            before = now;
         }
     }
 

@@ -59,6 +59,7 @@ async fn a_joint_cluster_lets_in_its_founders_and_nobody_whom_a_file_adds() {
     let mut first = replica(&zero, 0);
     let _founder = (replica(&one, 1), client(&one));
     first.connected(&[Principal::Replica(ReplicaId(1)), Principal::Client(ClientId(2))]).await;
+    assert!(first.links.certificate_days().is_empty(), "their dates do not count");
 
     let (_, key) = request(&user, "user", 1).unwrap();
     let entry = client_entry(ClientId(5), &ClientMember { name: "user".into(), key, admin: false });
