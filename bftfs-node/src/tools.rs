@@ -9,6 +9,7 @@ pub(crate) mod evidence;
 pub mod export;
 pub mod format;
 pub mod inspect;
+mod metrics;
 mod migrate;
 mod owner;
 mod progress;

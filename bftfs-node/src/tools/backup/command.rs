@@ -1,8 +1,6 @@
 //! The command line of `bftfs-node backup`, and what it prints.
 
-use std::fs::{self, Permissions};
 use std::io::{self, Write as _};
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -264,7 +262,8 @@ fn make(options: &Backup, to: &Path) -> anyhow::Result<()> {
     })?;
     if let Some(path) = &options.metrics {
         let failed = || format!("the backup was made, but {} cannot be written", path.display());
-        write_metrics(path, Duration::from_nanos(backup.root.time.0)).with_context(failed)?;
+        let seconds = Duration::from_nanos(backup.root.time.0).as_secs();
+        crate::tools::metrics::write(path, "backup", "", Some(seconds)).with_context(failed)?;
     }
     if options.json {
         return print_json(&Made { taken, key: series.id(), plain_backups });
@@ -286,17 +285,6 @@ fn new_key() -> io::Result<()> {
          the key, nobody can read or restore them."
     );
     Ok(())
-}
-
-/// Replaces the file atomically. The collector runs as another user.
-fn write_metrics(path: &Path, since_epoch: Duration) -> io::Result<()> {
-    const NAME: &str = "bftfs_backup_timestamp_seconds";
-    let (new, seconds) = (path.with_added_extension("new"), since_epoch.as_secs());
-    let head = format!("# HELP {NAME} The time of the last backup\n# TYPE {NAME} gauge");
-    let mut file = bftfs_net::nofollow::create(&new, 0o644)?;
-    writeln!(file, "{head}\n{NAME} {seconds}")?;
-    file.set_permissions(Permissions::from_mode(0o644))?;
-    fs::rename(new, path)
 }
 
 fn list(common: &Common) -> anyhow::Result<ExitCode> {

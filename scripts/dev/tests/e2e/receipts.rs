@@ -129,6 +129,51 @@ fn a_receipt_that_ran_out_of_room_for_its_names_is_finished_later() {
 }
 
 #[test]
+fn each_name_gets_a_receipt_whatever_the_others_are() {
+    on_a_mount(
+        r#"
+        admin retain kept --for 7y --append-only
+        ssh-keygen -q -t ed25519 -N '' -f key; echo "east $(<key.pub)" >signers
+        odd=($'a\n\xff"' $(printf %0255d 0) statement names done .changed .unfinished-receipt-a)
+        mkdir m/t; for name in "${odd[@]}"; do mkdir "m/t/$name"; echo 1 >"m/t/$name/statement"; done
+        echo 2 >m/t/file; ln -s /etc m/t/link; truncate -s 4E m/t/huge
+        sync m/t; admin snapshot schedule day --every 1y --keep 1y
+        until day=$(admin snapshot list | grep -o 'day-[^ ]*Z'); do sleep 0.1; done
+        each() { admin receipt day "$@" --each --sign key --signer east --metrics m.prom; }
+        time_of() { grep -F "{path=\"$1\",signer=\"east\"} " m.prom | cut -d' ' -f2; }
+        mkdir copy; cp -a m/t/link copy
+        for out in r m/kept/r; do
+            fails ./huge each t --latest 2 --out $out
+            for name in "${odd[@]}"; do
+                bftfs-check-receipt signers 1 $id "$out/$day/$name" "m/t/$name"
+            done
+            bftfs-check-receipt signers 1 $id $out/$day/link copy
+            [[ $(ls -A $out | xargs) == ".changed $day" && ! -e $out/$day/huge ]]
+            fails 'another path' each kept --latest 2 --out $out
+            # It is tried while its snapshot is among the latest, and then once more.
+            fails ./huge each t --latest 1 --out $out; [[ $said != *'signed by'* ]]
+            [[ $out != r || $(time_of /t) == 0 ]]
+            each t --latest 1 --out $out
+        done
+        last=$(time_of /t); ((last > 0)); [[ $(time_of /kept) == 0 ]]
+        fails 'needs a directory' each t/file --latest 1 --out file
+
+        # Any other failure is tried again, and a failure keeps the time of the last success.
+        mkdir -p again/$day/file; fails exists each t --latest 1 --out again; rmdir again/$day/file
+        [[ $(time_of /t) == "$last" ]]
+        fails ./huge each t --latest 1 --out again; diff -r {r,again}/$day
+
+        # An archive gets its first receipts from a named snapshot.
+        rm m/t/huge; sync m/t; admin snapshot take first
+        admin receipt first t --each --out old; cmp old/first/file/entries r/$day/file/entries
+        fails ./huge each t --latest 1 --out old; [[ -z $(ls -A old/$day) ]]
+        admin receipt day t/names --latest 1 --out whole --sign key --signer east
+        [[ -z $(each t/names --latest 1 --out whole) ]]
+        "#,
+    );
+}
+
+#[test]
 fn a_diff_lists_what_was_added_removed_and_changed() {
     on_a_mount(
         r#"
@@ -150,4 +195,47 @@ fn a_diff_lists_what_was_added_removed_and_changed() {
         fails 'no snapshot "three"' json one three
         "#,
     );
+}
+
+mod long {
+    /// A day takes a minute, since the names of snapshots tell no more.
+    #[test]
+    fn daily_receipts_follow_what_the_day_added() {
+        super::on_a_mount(
+            r#"
+            admin retain t --for 0 --grace 1h; days=()
+            next_day() {
+                sync m/t
+                while [[ ${days[*]} == *$(date -ud '-2 seconds' +%FT%H%MZ) ]]; do sleep 1; done
+                admin snapshot schedule day --every 1y --keep $((${#days[@]} + 1))d
+                until day=$(admin snapshot list | grep -o 'day-[^ ]*Z' | tail -1) &&
+                    [[ ${days[*]} != *$day ]]; do sleep 0.1; done
+                days+=($day)
+            }
+            each() { admin receipt day t --each --latest 1 --out "$@"; }
+            has() { [[ $(ls $1/$day | xargs) == "$2" ]]; }
+            mkdir m/t/{gone,late,linked,quiet,shrinks,sly}
+            for name in m/t/*; do echo 100 | tee $name/{a,b}; done
+            ln m/t/linked/a m/t/gone/link; ln m/t/sly/a m/t/gone/sly
+            touch -d 2020-01-01 m/t/{late,sly}/a
+            next_day; each east; has east 'gone late linked quiet shrinks sly'
+            for out in north west; do each $out; done
+
+            for name in late sly; do echo 999 1<>m/t/$name/a; touch -d 2020-01-01 m/t/$name/a; done
+            rm -r m/t/gone m/t/shrinks/a; mkdir m/t/new; echo 1 >m/t/new/a
+            next_day; each east; has east 'late new sly'
+            mkdir -p west/$day/new; fails exists each west; rmdir west/$day/new
+
+            echo 2 >>m/t/new/a; next_day; each east; has east new
+            [[ -z $(each east) ]]
+            each north; diff -r east north
+            # The missing receipt needs no comparison.
+            admin snapshot remove ${days[0]}; each west; diff -r east west
+
+            admin snapshot remove ${days[1]}; rm -r north/{,.changed/}$day
+            fails 'keep its snapshots for longer' each north
+            each south; has south 'late linked new quiet shrinks sly'
+            "#,
+        );
+    }
 }

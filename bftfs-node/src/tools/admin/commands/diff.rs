@@ -61,7 +61,20 @@ pub(super) fn diff(session: &Session, diff: &Diff, as_json: bool) -> anyhow::Res
     let name = if is_tree { b".".to_vec() } else { diff.path.last() };
     let walks = [0, 1].map(|side| Walk::new(Tree::Whole(both[side]), &name, tops[side]));
     let mut list = List { bar: progress_names("comparing"), as_json, is_empty: true };
-    let done = compare(walks, diff.contents.then_some(both), &mut list);
+    let done = compare(walks, |old, new| {
+        list.bar.inc(1);
+        match (old, new) {
+            (Some(old), Some(new)) => {
+                let is_same = old.file == new.file
+                    && (!diff.contents
+                        || has_same_contents(both, &new.file)
+                            .with_context(|| format!("cannot compare {}", shown(&new.path)))?);
+                if is_same { Ok(()) } else { Ok(list.add(CHANGED, &new.path)?) }
+            }
+            (Some(old), None) => Ok(list.add(REMOVED, &old.path)?),
+            (None, new) => new.map_or(Ok(()), |new| Ok(list.add(ADDED, &new.path)?)),
+        }
+    });
     list.bar.finish_and_clear();
     let is_unread = |error: &io::Error| error.kind() == io::ErrorKind::BrokenPipe;
     match done.and_then(|()| Ok(list.end()?)) {
@@ -106,31 +119,24 @@ fn order(one: &Visit, other: &Visit) -> Ordering {
     one.path.split(is_slash).cmp(other.path.split(is_slash))
 }
 
-fn compare(
+/// Calls `each` for every path, with what the old and the new tree have there.
+pub(super) fn compare(
     [mut olds, mut news]: [Walk<'_>; 2],
-    contents: Option<[Past<'_>; 2]>,
-    list: &mut List,
+    mut each: impl FnMut(Option<&Visit>, Option<&Visit>) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     let (mut next_old, mut next_new) = (olds.step()?, news.step()?);
     loop {
-        list.bar.inc(1);
         match (&next_old, &next_new) {
             (Some(old), Some(new)) if old.path == new.path => {
-                let is_same = old.file == new.file
-                    && contents
-                        .map_or(Ok(true), |both| has_same_contents(both, &new.file))
-                        .with_context(|| format!("cannot compare {}", shown(&new.path)))?;
-                if !is_same {
-                    list.add(CHANGED, &new.path)?;
-                }
+                each(Some(old), Some(new))?;
                 (next_old, next_new) = (olds.step()?, news.step()?);
             }
             (Some(old), new) if new.as_ref().is_none_or(|new| order(old, new).is_lt()) => {
-                list.add(REMOVED, &old.path)?;
+                each(Some(old), None)?;
                 next_old = olds.step()?;
             }
             (_, Some(new)) => {
-                list.add(ADDED, &new.path)?;
+                each(None, Some(new))?;
                 next_new = news.step()?;
             }
             (_, None) => return Ok(()),
@@ -139,7 +145,7 @@ fn compare(
 }
 
 /// For a file with the same attributes in both snapshots. The target of a link never changes.
-fn has_same_contents(both: [Past<'_>; 2], file: &Attributes) -> anyhow::Result<bool> {
+pub(super) fn has_same_contents(both: [Past<'_>; 2], file: &Attributes) -> anyhow::Result<bool> {
     let common = |[old, new]: [Pending; 2]| {
         let old = old.bytes()?;
         anyhow::Ok((old == new.bytes()?).then_some(old))

@@ -15,7 +15,7 @@ use crate::tools::admin::wording::review::{GUARDED, describe_among};
 
 const TOO_EARLY: &str = "this needs a cluster of level 2: see `bftfs-node status`";
 
-fn is_restore(change: &Operation) -> bool {
+pub(super) fn is_restore(change: &Operation) -> bool {
     matches!(change, Operation::ChangeHistory(HistoryChange::Restored { .. }))
 }
 

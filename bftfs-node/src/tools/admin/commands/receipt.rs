@@ -1,5 +1,6 @@
 //! `bftfs-node admin receipt`: states and signs what a path was in a snapshot (decision 0049).
 
+mod each;
 mod format;
 mod reading;
 
@@ -10,10 +11,11 @@ use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::time::UNIX_EPOCH;
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, Result, ensure};
 use bftfs_fs::Attributes;
-use bftfs_fs::history::{History, RETENTION_XATTR};
+use bftfs_fs::history::{History, RETENTION_XATTR, SnapshotInfo};
 use bftfs_net::input::parse_bytes;
 use clap::Args;
 use rustix::fs::{AtFlags, CWD, OFlags, getxattr, linkat, open};
@@ -21,7 +23,9 @@ use serde_json::json;
 
 use crate::tools::admin::connection::Session;
 use crate::tools::admin::connection::past::{Names, Past, absent, refuse_link};
+use crate::tools::metrics;
 use crate::tools::text::{plain, shown};
+use each::Each;
 use format::{Lists, NAMESPACE, STATEMENT};
 
 /// What a schedule appends to its name.
@@ -47,12 +51,20 @@ pub(super) struct Receipt {
     /// Make DIR/SNAPSHOT for each of so many latest snapshots of a schedule, unless it exists
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..))]
     latest: Option<u16>,
+    /// Make DIR/SNAPSHOT/NAME for each name in the directory PATH. With --latest, do so in all of
+    /// the schedule's snapshots, for the names in which something is new or has changed
+    #[arg(long)]
+    each: bool,
+    /// Write the time of the last success to this file, for the textfile collector of Prometheus.
+    /// Several paths can share it
+    #[arg(long, value_name = "FILE")]
+    metrics: Option<PathBuf>,
     /// Fail if the files are longer than this together, with their holes
     #[arg(long, value_name = "SIZE", default_value = "1T", value_parser = parse_bytes)]
     max_bytes: u64,
 }
 
-fn signer(name: &str) -> anyhow::Result<String> {
+fn signer(name: &str) -> Result<String> {
     ensure!(
         name.len() <= SIGNER_BYTES_MAX
             && name.starts_with(|first: char| first.is_ascii_alphanumeric())
@@ -67,7 +79,20 @@ fn shown_path(path: &Path) -> String {
     plain(path.as_os_str().as_encoded_bytes())
 }
 
-pub(super) fn receipt(session: &Session, receipt: &Receipt, as_json: bool) -> anyhow::Result<()> {
+fn cannot_write(path: &Path) -> String {
+    format!("cannot write {}", shown_path(path))
+}
+
+pub(super) fn receipt(session: &Session, receipt: &Receipt, as_json: bool) -> Result<()> {
+    let made = receipts(session, receipt, as_json);
+    let Some(file) = &receipt.metrics else { return made };
+    let (path, signer) = (format::escaped(&receipt.path.absolute()), receipt.signer.as_deref());
+    let labels = format!("{{path={path:?},signer={:?}}}", signer.unwrap_or_default());
+    let now = made.is_ok().then_some(UNIX_EPOCH.elapsed()?.as_secs());
+    made.and(metrics::write(file, "receipt", &labels, now).with_context(|| cannot_write(file)))
+}
+
+fn receipts(session: &Session, receipt: &Receipt, as_json: bool) -> Result<()> {
     let history = session.history()?;
     if let Some(key) = &receipt.sign {
         File::open(key).with_context(|| format!("cannot read the key {}", shown_path(key)))?;
@@ -76,7 +101,10 @@ pub(super) fn receipt(session: &Session, receipt: &Receipt, as_json: bool) -> an
         return latest_receipts(session, receipt, &history, count, as_json);
     }
     let past = Past::named(session, &history, &receipt.snapshot)?;
-    receipt.make(past, &receipt.out, as_json).context("no receipt was made")
+    if receipt.each {
+        return Each { receipt, history: &history, past, age: None }.make(as_json);
+    }
+    receipt.make(past, &receipt.path, &receipt.out, as_json).context("no receipt was made")
 }
 
 /// One that fails does not keep the others from being made.
@@ -86,27 +114,28 @@ fn latest_receipts(
     history: &History,
     count: u16,
     as_json: bool,
-) -> anyhow::Result<()> {
+) -> Result<()> {
     let schedule = &receipt.snapshot;
-    let scheduled = history.snapshots.iter().rev().filter(|it| {
-        it.taken_by.is_none()
-            && it.name.strip_prefix(schedule).map(str::len) == Some(SCHEDULED_SUFFIX.len())
-    });
-    let latest: Vec<_> = scheduled.take(count.into()).collect();
+    let count = if receipt.each { usize::MAX } else { count.into() };
+    let mut latest: Vec<_> = receipt.scheduled(history).take(count).enumerate().collect();
+    if receipt.each {
+        // The oldest expires first.
+        latest.reverse();
+    }
     ensure!(
         !latest.is_empty(),
         "no snapshot is of a schedule {schedule:?}: see `bftfs-node admin snapshot list`"
     );
     let mut failed = 0;
-    for (age, snapshot) in latest.into_iter().enumerate() {
+    for (age, snapshot) in latest {
         let (past, out) = (Past { session, snapshot }, receipt.out.join(&snapshot.name));
-        let done = if let Ok(statement) = fs::read_to_string(out.join(STATEMENT)) {
-            receipt.check_earlier(&out, &statement)
-        } else if age > 0 && matches!(past.find(&receipt.path), Ok(None)) {
+        let done = if receipt.each {
+            Each { receipt, history, past, age: Some(age) }.make(as_json)
+        } else if age > 0 && !out.exists() && matches!(past.find(&receipt.path), Ok(None)) {
             // The path may be younger than the schedule.
             continue;
         } else {
-            receipt.make(past, &out, as_json)
+            receipt.make_missing(past, &receipt.path, &out, as_json)
         };
         if let Err(error) = done {
             eprintln!("{}: {error:#}", shown_path(&out));
@@ -118,11 +147,25 @@ fn latest_receipts(
 }
 
 impl Receipt {
+    /// The snapshots of the schedule, the latest first.
+    fn scheduled<'a>(&self, history: &'a History) -> impl Iterator<Item = &'a SnapshotInfo> {
+        history.snapshots.iter().rev().filter(|it| {
+            it.taken_by.is_none()
+                && it.name.strip_prefix(&self.snapshot).map(str::len)
+                    == Some(SCHEDULED_SUFFIX.len())
+        })
+    }
+
+    fn make_missing(&self, past: Past<'_>, path: &Names, out: &Path, json: bool) -> Result<()> {
+        let exists = out.join(STATEMENT).is_file();
+        if exists { self.check_earlier(path, out) } else { self.make(past, path, out, json) }
+    }
+
     /// Whether a receipt that exists already is the one that was asked for.
-    fn check_earlier(&self, out: &Path, statement: &str) -> anyhow::Result<()> {
-        let path = self.path.absolute();
+    fn check_earlier(&self, path: &Names, out: &Path) -> Result<()> {
+        let (path, statement) = (path.absolute(), fs::read_to_string(out.join(STATEMENT))?);
         ensure!(
-            format::is_about(statement, &path),
+            format::is_about(&statement, &path),
             "it is no receipt of {}: give each path its own --out",
             shown(&path)
         );
@@ -135,57 +178,30 @@ impl Receipt {
         Ok(())
     }
 
-    fn top(&self, past: Past<'_>) -> anyhow::Result<Attributes> {
-        let absent = || absent(&self.path, &format!("the snapshot {:?}", past.snapshot.name));
-        let top = past.find(&self.path)?.ok_or_else(absent)?;
-        refuse_link(&top, &self.path.absolute()).map(|()| top)
+    fn top(&self, past: Past<'_>, path: &Names) -> Result<Attributes> {
+        let absent = || absent(path, &format!("the snapshot {:?}", past.snapshot.name));
+        let top = past.find(path)?.ok_or_else(absent)?;
+        // A link that `--each` finds is stated like one in a tree.
+        if path.0 == self.path.0 {
+            refuse_link(&top, &path.absolute()).map(|()| top)
+        } else {
+            Ok(top)
+        }
     }
 
-    /// The receipt gets its name only when it is whole, signed and durable.
-    fn make(&self, past: Past<'_>, out: &Path, as_json: bool) -> anyhow::Result<()> {
-        let (top, place) = (self.top(past)?, shown_path(out));
-        let cannot_write = || format!("cannot write {place}");
-        let whole = std::path::absolute(out).with_context(cannot_write)?;
-        let parent = whole.parent().with_context(cannot_write)?;
-        if self.latest.is_some() {
-            fs::create_dir_all(parent).with_context(cannot_write)?;
-        }
-        // There, a draft may be impossible to rename or remove.
-        let is_retained = getxattr(parent, RETENTION_XATTR, &mut [0_u8; 0]).is_ok();
-        let is_unfinished = || {
-            let is_directory = out.symlink_metadata().is_ok_and(|it| it.is_dir());
-            is_retained && is_directory && out.join(STATEMENT).symlink_metadata().is_err()
-        };
-        let exists = || format!("{place} exists: give --out a new directory");
-        ensure!(out.symlink_metadata().is_err() || is_unfinished(), exists());
-        let (beside, mode) = if is_retained { (&*temp_dir(), 0o700) } else { (parent, 0o777) };
-        let mut draft = tempfile::Builder::new()
-            .prefix(".unfinished-receipt-")
-            .permissions(Permissions::from_mode(mode))
-            .tempdir_in(beside)
-            .with_context(cannot_write)?;
-        let mut lists = Lists::create(draft.path())?;
-        let (names, bytes) = reading::fill(&mut lists, past, (&self.path, top), self.max_bytes)?;
-        let time = past.snapshot.time;
-        let digest = lists.finish(past.session.file.id, time, top.kind, &self.path.absolute())?;
-        if let Some((key, signer)) = self.sign.as_ref().zip(self.signer.as_ref()) {
-            sign(draft.path(), key, signer)
-                .with_context(|| format!("cannot sign with {}", shown_path(key)))?;
-        }
-        let sync = |directory: &Path| File::open(directory)?.sync_all();
-        // Another command may have begun or finished it meanwhile.
-        let resumes = out.symlink_metadata().is_ok();
-        let fits = || is_part(out, draft.path()).with_context(cannot_write);
-        ensure!(!resumes || is_unfinished() && fits()?, exists());
-        let moved = if is_retained {
-            copy(draft.path(), parent, out, resumes).and_then(|()| sync(out))
-        } else {
-            sync(draft.path()).and_then(|()| fs::rename(draft.path(), out))
-        };
-        draft.disable_cleanup(moved.is_ok() && !is_retained);
-        moved.and_then(|()| sync(parent)).with_context(|| {
-            let advice = if is_unfinished() { " in full (repeat this to finish it)" } else { "" };
-            cannot_write() + advice
+    fn make(&self, past: Past<'_>, path: &Names, out: &Path, as_json: bool) -> Result<()> {
+        let (top, place) = (self.top(past, path)?, shown_path(out));
+        let above = (self.each || self.latest.is_some()).then_some(&*self.out);
+        let (names, bytes, digest) = publish(out, above, |draft| {
+            let mut lists = Lists::create(draft)?;
+            let (names, bytes) = reading::fill(&mut lists, past, (path, top), self.max_bytes)?;
+            let time = past.snapshot.time;
+            let digest = lists.finish(past.session.file.id, time, top.kind, &path.absolute())?;
+            if let Some((key, signer)) = self.sign.as_ref().zip(self.signer.as_ref()) {
+                sign(draft, key, signer)
+                    .with_context(|| format!("cannot sign with {}", shown_path(key)))?;
+            }
+            Ok((names, bytes, digest))
         })?;
         if as_json {
             let made = json!({
@@ -207,6 +223,52 @@ impl Receipt {
         }
         Ok(())
     }
+}
+
+/// Makes the directory `out`, which gets its name only when it is whole and durable. If a directory
+/// `above` it is given, the draft lies there, and missing parents are made.
+fn publish<T>(
+    out: &Path,
+    above: Option<&Path>,
+    fill: impl FnOnce(&Path) -> Result<T>,
+) -> Result<T> {
+    let cannot_write = || cannot_write(out);
+    let whole = std::path::absolute(out).with_context(cannot_write)?;
+    let parent = whole.parent().with_context(cannot_write)?;
+    if above.is_some() {
+        fs::create_dir_all(parent).with_context(cannot_write)?;
+    }
+    // There, a draft may be impossible to rename or remove.
+    let is_retained = getxattr(parent, RETENTION_XATTR, &mut [0_u8; 0]).is_ok();
+    let is_unfinished = || {
+        let is_directory = out.symlink_metadata().is_ok_and(|it| it.is_dir());
+        is_retained && is_directory && out.join(STATEMENT).symlink_metadata().is_err()
+    };
+    let exists = || format!("{} exists: give --out a new directory", shown_path(out));
+    ensure!(out.symlink_metadata().is_err() || is_unfinished(), exists());
+    let beside = above.unwrap_or(parent);
+    let (beside, mode) = if is_retained { (&*temp_dir(), 0o700) } else { (beside, 0o777) };
+    let mut draft = tempfile::Builder::new()
+        .prefix(".unfinished-receipt-")
+        .permissions(Permissions::from_mode(mode))
+        .tempdir_in(beside)
+        .with_context(cannot_write)?;
+    let filled = fill(draft.path())?;
+    let sync = |directory: &Path| File::open(directory)?.sync_all();
+    // Another command may have begun or finished it meanwhile.
+    let resumes = out.symlink_metadata().is_ok();
+    let fits = || is_part(out, draft.path()).with_context(cannot_write);
+    ensure!(!resumes || is_unfinished() && fits()?, exists());
+    let moved = if is_retained {
+        copy(draft.path(), parent, out, resumes).and_then(|()| sync(out))
+    } else {
+        sync(draft.path()).and_then(|()| fs::rename(draft.path(), out))
+    };
+    draft.disable_cleanup(moved.is_ok() && !is_retained);
+    moved.and_then(|()| sync(parent)).map(|()| filled).with_context(|| {
+        let advice = if is_unfinished() { " in full (repeat this to finish it)" } else { "" };
+        cannot_write() + advice
+    })
 }
 
 /// Whether `out` has only files of the draft, with the same bytes.
@@ -246,7 +308,7 @@ fn copy(draft: &Path, parent: &Path, out: &Path, resumes: bool) -> io::Result<()
     })
 }
 
-fn sign(receipt: &Path, key: &Path, signer: &str) -> anyhow::Result<()> {
+fn sign(receipt: &Path, key: &Path, signer: &str) -> Result<()> {
     let mut command = Command::new("ssh-keygen");
     command.args(["-q", "-Y", "sign", "-n", NAMESPACE, "-f"]).arg(key);
     command.stdin(File::open(receipt.join(STATEMENT))?).stderr(Stdio::inherit());

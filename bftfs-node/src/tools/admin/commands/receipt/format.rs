@@ -11,6 +11,7 @@ use bftfs_fs::{FileType, Time};
 use bftfs_proto::Digest;
 use ring::digest::{Context, SHA256};
 
+use super::cannot_write;
 use crate::tools::admin::connection::walk::Visit;
 use crate::tools::admin::wording::runs::{exact_date, format_run};
 
@@ -63,10 +64,6 @@ impl Part {
         synced.with_context(|| cannot_write(&self.path))?;
         Ok(self.sum.hex())
     }
-}
-
-fn cannot_write(path: &Path) -> String {
-    format!("cannot write {}", path.display())
 }
 
 /// What the statement refers to.
@@ -148,7 +145,7 @@ pub(super) fn is_about(statement: &str, path: &[u8]) -> bool {
 }
 
 /// Unlike names in messages, this depends on no version of Unicode.
-fn escaped(path: &[u8]) -> String {
+pub(super) fn escaped(path: &[u8]) -> String {
     let mut text = String::new();
     for &byte in path {
         if byte.is_ascii_graphic() && byte != b'\\' {

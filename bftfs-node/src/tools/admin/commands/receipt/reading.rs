@@ -43,6 +43,11 @@ struct Pipeline<'a> {
     bar: ProgressBar,
 }
 
+/// No receipt can have this tree, so trying again is of no use.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(super) struct Refused(String);
+
 /// Lists a file, or all below a directory. Returns the number of names and of bytes.
 pub(super) fn fill(
     lists: &mut Lists,
@@ -50,34 +55,43 @@ pub(super) fn fill(
     (path, top): (&Names, Attributes),
     bytes_max: u64,
 ) -> anyhow::Result<(u64, u64)> {
-    let (steps, ahead_bytes, sum) = Default::default();
-    let bar = progress_count("reading");
-    let may_have_runs = may_have_runs(past, path)?;
-    let mut pipeline = Pipeline { past, lists, steps, ahead_bytes, may_have_runs, sum, bar };
     let is_tree = top.kind == FileType::Directory;
     let name = if is_tree { b".".into() } else { path.last() };
-    let mut walk = Walk::new(Tree::Whole(past), &name, Some(top));
-    if is_tree {
-        walk.step()?;
-    }
-    let (mut names, mut bytes) = (0, 0);
-    while let Some(visit) = walk.step()? {
-        let size = if visit.file.kind == FileType::Regular { visit.file.size } else { 0 };
+    let walk = || {
+        let mut walk = Walk::new(Tree::Whole(past), &name, Some(top));
+        is_tree.then(|| walk.step()).transpose().map(|_| walk)
+    };
+    let size = |it: &Visit| if it.file.kind == FileType::Regular { it.file.size } else { 0 };
+    // Whatever is refused is refused before any contents are read.
+    let (mut names, mut bytes, mut first) = (0, 0, walk()?);
+    while let Some(visit) = first.step()? {
+        let size = size(&visit);
         ensure!(
             size <= bytes_max - bytes,
-            "with the {size} bytes of {}, the files have more than {bytes_max}: raise --max-bytes, \
-             or give a path without it",
-            shown(&visit.path)
+            Refused(format!(
+                "with the {size} bytes of {}, the files have more than {bytes_max}: raise \
+                 --max-bytes, or give a path without it",
+                shown(&visit.path)
+            ))
         );
         ensure!(
             visit.path.len() <= PATH_BYTES_MAX,
-            "nobody could check a path of more than {PATH_BYTES_MAX} bytes, so erase it, or \
-             give a directory nearer to it or without it: {}",
-            shown(&visit.path)
+            Refused(format!(
+                "nobody could check a path of more than {PATH_BYTES_MAX} bytes, so erase it, or \
+                 give a directory nearer to it or without it: {}",
+                shown(&visit.path)
+            ))
         );
         (names, bytes) = (names + 1, bytes + size);
-        pipeline.bar.set_message(format!("reading {names} names,"));
-        pipeline.begin(&Rc::new(visit), size)?;
+    }
+    let (steps, ahead_bytes, sum) = Default::default();
+    let bar = progress_count("reading");
+    bar.set_message(format!("reading {names} names,"));
+    let may_have_runs = may_have_runs(past, path)?;
+    let mut pipeline = Pipeline { past, lists, steps, ahead_bytes, may_have_runs, sum, bar };
+    let mut second = walk()?;
+    while let Some(visit) = second.step()?.map(Rc::new) {
+        pipeline.begin(&visit, size(&visit))?;
     }
     pipeline.finish_until(0)?;
     Ok((names, bytes))

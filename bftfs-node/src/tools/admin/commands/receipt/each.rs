@@ -1,0 +1,138 @@
+//! `--each`: a receipt for each name in a directory, in each snapshot in which it has gained
+//! something. A snapshot is compared once, and the list of those names is kept: receipts that are
+//! missing can then be made after the snapshot before it has expired.
+
+use std::collections::BTreeMap;
+use std::ffi::OsStr;
+use std::fs;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::PathBuf;
+
+use anyhow::{Context as _, ensure};
+use bftfs_fs::history::{History, SnapshotInfo};
+use bftfs_fs::{Attributes, FileType};
+use bytes::Bytes;
+
+use super::reading::Refused;
+use super::{Receipt, STATEMENT, publish, shown_path};
+use crate::tools::admin::commands::diff::{compare, has_same_contents};
+use crate::tools::admin::commands::guard::is_restore;
+use crate::tools::admin::connection::past::{Names, Past, directory};
+use crate::tools::admin::connection::walk::{Tree, Walk};
+
+/// The lists of scheduled snapshots, and of named ones. No writer chooses a name beside them.
+const CHANGED: &str = ".changed";
+const ALL: &str = ".all";
+
+/// The receipts of a snapshot, which is one of a schedule if it has an `age`: so many are later.
+pub(super) struct Each<'a> {
+    pub(super) receipt: &'a Receipt,
+    pub(super) history: &'a History,
+    pub(super) past: Past<'a>,
+    pub(super) age: Option<usize>,
+}
+
+impl Each<'_> {
+    fn list(&self, kind: &str, snapshot: &SnapshotInfo) -> PathBuf {
+        self.receipt.out.join(kind).join(&snapshot.name)
+    }
+
+    /// One that fails does not keep the others from being made.
+    pub(super) fn make(&self, as_json: bool) -> anyhow::Result<()> {
+        let Self { receipt, past, age, .. } = *self;
+        let list = self.list(age.map_or(ALL, |_| CHANGED), past.snapshot);
+        let (out, done) = (receipt.out.join(&past.snapshot.name), list.join("done"));
+        if out.join(STATEMENT).is_file() {
+            // It was made without `--each`, and has all names.
+            return receipt.check_earlier(&receipt.path, &out);
+        } else if done.exists() {
+            return Ok(());
+        } else if !list.join("names").exists() {
+            let text = [vec![receipt.path.absolute()], self.names()?].concat().join(&0);
+            publish(&list, Some(&receipt.out), |draft| {
+                fs::write(draft.join("names"), text)?;
+                Ok(fs::File::open(draft.join("names"))?.sync_all()?)
+            })?;
+        }
+        let text = fs::read(list.join("names"))?;
+        let mut names = text.split(|&byte| byte == 0);
+        let is_own = names.next() == Some(&receipt.path.absolute());
+        ensure!(is_own, "it has the receipts of another path: give each path its own --out");
+        // What the tree itself rules out is given up when the snapshot leaves the latest ones.
+        let mut is_done = age.zip(receipt.latest).is_some_and(|(age, it)| age + 1 >= it.into());
+        let mut failed = 0;
+        for name in names {
+            let path = Names([&receipt.path.0[..], &[Bytes::copy_from_slice(name)]].concat());
+            // Others may be able to write the list.
+            ensure!(!name.contains(&b'/'), "{} is damaged: remove it", shown_path(&list));
+            let out = out.join(OsStr::from_bytes(name));
+            if let Err(error) = receipt.make_missing(past, &path, &out, as_json) {
+                eprintln!("{}: {error:#}", shown_path(&out));
+                (failed, is_done) = (failed + 1, is_done && error.is::<Refused>());
+            }
+        }
+        if is_done {
+            fs::File::create_new(done).with_context(|| super::cannot_write(&list))?;
+        }
+        ensure!(failed == 0, "{failed} of its names got no receipt");
+        Ok(())
+    }
+
+    /// The snapshot to compare with. Without one, all names get receipts.
+    fn base(&self) -> anyhow::Result<Option<Past<'_>>> {
+        let (Some(age), Past { session, snapshot: new }) = (self.age, self.past) else {
+            return Ok(None);
+        };
+        let has_all = |it: &&SnapshotInfo| self.list(ALL, it).exists();
+        let old = self.receipt.scheduled(self.history).nth(age + 1);
+        let Some(old) = old.or_else(|| self.history.snapshots.iter().find(has_all)) else {
+            ensure!(
+                age > 0 || !self.receipt.out.join(CHANGED).exists(),
+                "the snapshot before it is gone, so all would be read again: have the schedule \
+                 keep its snapshots for longer"
+            );
+            return Ok(None);
+        };
+        // Across a restore, equal attributes prove nothing. The log has the time of the backup.
+        let between = old.time.min(new.time)..=old.time.max(new.time);
+        let (_, log) = session.read_log(0)?.unwrap_or_default();
+        let is_restored = (old.number < new.number) != (old.time < new.time)
+            || log.iter().any(|it| is_restore(&it.change) && between.contains(&it.time));
+        Ok((!is_restored).then_some(Past { session, snapshot: old }))
+    }
+
+    /// Those that need a receipt, the smallest first, so that huge files keep no others waiting.
+    fn names(&self) -> anyhow::Result<Vec<Vec<u8>>> {
+        let (past, path, base) = (self.past, &self.receipt.path, self.base()?);
+        // The path may be younger than the schedule.
+        let top =
+            if self.age > Some(0) { past.find(path)? } else { Some(self.receipt.top(past, path)?) };
+        let top = top.filter(|it| directory(it).is_some());
+        ensure!(top.is_some() || self.age > Some(0), "--each needs a directory");
+        let both = [base.unwrap_or(past), past];
+        let tops = [base.map_or(Ok(None), |base| base.find(path))?, top];
+        let mut found = BTreeMap::<Vec<u8>, (u64, bool)>::new();
+        compare([0, 1].map(|it| Walk::new(Tree::Whole(both[it]), b".", tops[it])), |old, new| {
+            let Some(new) = new else { return Ok(()) };
+            let Some(name) = new.path.split(|&byte| byte == b'/').nth(1) else { return Ok(()) };
+            let (bytes, differs) = found.entry(name.into()).or_default();
+            *bytes = bytes.saturating_add(new.file.size);
+            *differs = *differs || old.is_none_or(|old| !is_same(both, &old.file, &new.file));
+            Ok(())
+        })?;
+        let mut names = Vec::from_iter(found.into_iter().filter(|(_, (_, differs))| *differs));
+        names.sort_by_key(|(_, (bytes, _))| *bytes);
+        Ok(names.into_iter().map(|(name, _)| name).collect())
+    }
+}
+
+/// Whether nothing has happened to a file but the removal of names, in it or of it.
+fn is_same(both: [Past<'_>; 2], old: &Attributes, new: &Attributes) -> bool {
+    if new.kind == FileType::Directory {
+        return (old.ino, old.kind, old.btime) == (new.ino, new.kind, new.btime);
+    }
+    // The ctime of a lost hard link could hide a rewrite.
+    let is_unlinked =
+        new.nlink < old.nlink && Attributes { nlink: old.nlink, ctime: old.ctime, ..*new } == *old;
+    old == new || is_unlinked && has_same_contents(both, new).unwrap_or(false)
+}
