@@ -72,7 +72,7 @@ impl Each<'_> {
             }
         }
         if is_done {
-            fs::File::create_new(done).with_context(|| super::cannot_write(&list))?;
+            fs::create_dir_all(done).with_context(|| super::cannot_write(&list))?;
         }
         ensure!(failed == 0, "{failed} of its names got no receipt");
         Ok(())
