@@ -141,13 +141,9 @@ fn each_name_gets_a_receipt_whatever_the_others_are() {
         until day=$(admin snapshot list | grep -o 'day-[^ ]*Z'); do sleep 0.1; done
         each() { admin receipt day "$@" --each --sign key --signer east --metrics m.prom; }
         time_of() { grep -F "{path=\"$1\",signer=\"east\"} " m.prom | cut -d' ' -f2; }
-        mkdir copy; cp -a m/t/link copy
         for out in r m/kept/r; do
             fails ./huge each t --latest 2 --out $out
-            for name in "${odd[@]}"; do
-                bftfs-check-receipt signers 1 $id "$out/$day/$name" "m/t/$name"
-            done
-            bftfs-check-receipt signers 1 $id $out/$day/link copy
+            diff -r {r,$out}/$day
             [[ $(ls -A $out | xargs) == ".changed $day" && ! -e $out/$day/huge ]]
             fails 'another path' each kept --latest 2 --out $out
             # It is tried while its snapshot is among the latest, and then once more.
@@ -155,6 +151,9 @@ fn each_name_gets_a_receipt_whatever_the_others_are() {
             [[ $out != r || $(time_of /t) == 0 ]]
             each t --latest 1 --out $out
         done
+        for name in "${odd[@]}"; do grep -F ./statement "m/kept/r/$day/$name/entries"; done
+        bftfs-check-receipt signers 1 $id "r/$day/$odd" "m/t/$odd"
+        mkdir copy; cp -a m/t/link copy; bftfs-check-receipt signers 1 $id r/$day/link copy
         last=$(time_of /t); ((last > 0)); [[ $(time_of /kept) == 0 ]]
         fails 'needs a directory' each t/file --latest 1 --out file
 

@@ -291,3 +291,26 @@ fn a_replaced_key_is_named_although_the_former_file_is_older() -> Result<()> {
         grep '"admin" administers again' said
     "#)
 }
+
+mod long {
+    /// It waits for a snapshot with another minute in its name.
+    #[test]
+    fn all_names_get_receipts_after_a_restore() -> anyhow::Result<()> {
+        super::run(
+            r#"
+            certs ca init --replicas 1 --port $PORT
+            r=ca/replica-0 a=ca/client-admin; new_disk $r; node $r format; start $r
+            mount $a; mkdir -p mnt/t/old; unmount
+            has() { [[ $(admin $a snapshot list | grep -c day-) == $1 ]]; }
+            each() { admin $a receipt day t --each --latest 1 --out r; }
+            admin $a snapshot schedule day --every 1y --keep 1d; until has 1; do sleep 1; done
+            each; back_up $r; stop; cp ca/cluster.toml former.toml
+            certs ca new-id; new_disk $r; node $r restore --from backups --signed-by former.toml
+            start $r
+            while [[ -e r/day-$(date -ud '-2 seconds' +%FT%H%MZ) ]]; do sleep 1; done
+            admin $a snapshot schedule day --every 1y --keep 2d; until has 2; do sleep 1; done
+            each; [[ $(grep -h ^cluster r/day-*/old/statement | uniq | wc -l) == 2 ]]
+            "#,
+        )
+    }
+}

@@ -118,10 +118,8 @@ fn latest_receipts(
     let schedule = &receipt.snapshot;
     let count = if receipt.each { usize::MAX } else { count.into() };
     let mut latest: Vec<_> = receipt.scheduled(history).take(count).enumerate().collect();
-    if receipt.each {
-        // The oldest expires first.
-        latest.reverse();
-    }
+    // With `--each`, no later snapshot makes up for the oldest, which expires first.
+    latest.sort_by_key(|(age, _)| receipt.each.then_some(std::cmp::Reverse(*age)));
     ensure!(
         !latest.is_empty(),
         "no snapshot is of a schedule {schedule:?}: see `bftfs-node admin snapshot list`"
@@ -149,11 +147,9 @@ fn latest_receipts(
 impl Receipt {
     /// The snapshots of the schedule, the latest first.
     fn scheduled<'a>(&self, history: &'a History) -> impl Iterator<Item = &'a SnapshotInfo> {
-        history.snapshots.iter().rev().filter(|it| {
-            it.taken_by.is_none()
-                && it.name.strip_prefix(&self.snapshot).map(str::len)
-                    == Some(SCHEDULED_SUFFIX.len())
-        })
+        let rest = |it: &SnapshotInfo| it.name.strip_prefix(&self.snapshot).map(str::len);
+        let all = history.snapshots.iter().rev();
+        all.filter(move |it| it.taken_by.is_none() && rest(it) == Some(SCHEDULED_SUFFIX.len()))
     }
 
     fn make_missing(&self, past: Past<'_>, path: &Names, out: &Path, json: bool) -> Result<()> {
@@ -182,11 +178,8 @@ impl Receipt {
         let absent = || absent(path, &format!("the snapshot {:?}", past.snapshot.name));
         let top = past.find(path)?.ok_or_else(absent)?;
         // A link that `--each` finds is stated like one in a tree.
-        if path.0 == self.path.0 {
-            refuse_link(&top, &path.absolute()).map(|()| top)
-        } else {
-            Ok(top)
-        }
+        refuse_link(&top, &path.absolute()).or_else(|it| self.each.then_some(()).ok_or(it))?;
+        Ok(top)
     }
 
     fn make(&self, past: Past<'_>, path: &Names, out: &Path, as_json: bool) -> Result<()> {

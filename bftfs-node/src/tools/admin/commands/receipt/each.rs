@@ -80,9 +80,8 @@ impl Each<'_> {
 
     /// The snapshot to compare with. Without one, all names get receipts.
     fn base(&self) -> anyhow::Result<Option<Past<'_>>> {
-        let (Some(age), Past { session, snapshot: new }) = (self.age, self.past) else {
-            return Ok(None);
-        };
+        let Some(age) = self.age else { return Ok(None) };
+        let Past { session, snapshot: new } = self.past;
         let has_all = |it: &&SnapshotInfo| self.list(ALL, it).exists();
         let old = self.receipt.scheduled(self.history).nth(age + 1);
         let Some(old) = old.or_else(|| self.history.snapshots.iter().find(has_all)) else {
