@@ -113,6 +113,75 @@ tests:
           - exp_labels: {severity: warning, instance: b, job: node}
             exp_annotations:
               summary: The last backup at b is more than two days old
+      # Its host still reports, and the site signs no receipts.
+      - eval_time: 11m
+        alertname: BftfsBackupGone
+      - eval_time: 11m
+        alertname: BftfsReceiptOld
+  # Host b vanishes with both jobs. After 51 hours, more than the rules look back, c has them.
+  - interval: 1h
+    input_series:
+      - series: bftfs_backup_timestamp_seconds{instance="b", job="node"}
+        values: "0"
+      - series: bftfs_receipt_timestamp_seconds{instance="b", job="node", path="/a", signer="east"}
+        values: "0"
+      - series: bftfs_backup_timestamp_seconds{instance="c", job="node"}
+        values: _x51 183600
+      - series: bftfs_receipt_timestamp_seconds{instance="c", job="node", path="/a", signer="east"}
+        values: _x51 183600
+    alert_rule_test:
+      - eval_time: 47h
+        alertname: BftfsBackupGone
+      - eval_time: 47h
+        alertname: BftfsReceiptOld
+      - eval_time: 49h
+        alertname: BftfsBackupGone
+        exp_alerts:
+          - exp_labels: {severity: warning, job: node}
+            exp_annotations:
+              summary: No host reports backups any more, and the last is more than two days old
+      - eval_time: 49h
+        alertname: BftfsReceiptOld
+        exp_alerts:
+          - exp_labels: {severity: warning, job: node, path: /a, signer: east}
+            exp_annotations:
+              summary: The receipts of /a have not succeeded for two days
+      - eval_time: 50h
+        alertname: BftfsBackupGone
+        exp_alerts:
+          - exp_labels: {severity: warning, job: node}
+            exp_annotations:
+              summary: No host reports backups any more, and the last is more than two days old
+      - eval_time: 50h
+        alertname: BftfsReceiptOld
+        exp_alerts:
+          - exp_labels: {severity: warning, job: node, path: /a, signer: east}
+            exp_annotations:
+              summary: The receipts of /a have not succeeded for two days
+      - eval_time: 52h
+        alertname: BftfsBackupGone
+      - eval_time: 52h
+        alertname: BftfsReceiptOld
+  # /a stops, /b has moved and left its file behind, and /c is ended on purpose.
+  - interval: 1m
+    input_series:
+      - series: bftfs_receipt_timestamp_seconds{instance="b", job="node", path="/a", signer="east"}
+        values: -172200+0x15
+      - series: bftfs_receipt_timestamp_seconds{instance="b", job="node", path="/b", signer="east"}
+        values: -172200+0x15
+      - series: bftfs_receipt_timestamp_seconds{instance="c", job="node", path="/b", signer="east"}
+        values: 0x15
+      - series: bftfs_receipt_timestamp_seconds{instance="b", job="node", path="/c", signer="east"}
+        values: -172200 9e99 stale
+    alert_rule_test:
+      - eval_time: 9m
+        alertname: BftfsReceiptOld
+      - eval_time: 11m
+        alertname: BftfsReceiptOld
+        exp_alerts:
+          - exp_labels: {severity: warning, job: node, path: /a, signer: east}
+            exp_annotations:
+              summary: The receipts of /a have not succeeded for two days
   # A schedule stops. Replica c only catches up after a restart.
   - interval: 1m
     input_series:

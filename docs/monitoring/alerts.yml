@@ -60,6 +60,28 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The last backup at {{ $labels.instance }} is more than two days old
+      # These two remember a job whose metric has gone, whatever Prometheus keeps, until it runs on
+      # any host. They survive two days without Prometheus.
+      - record: job:bftfs_backup_timestamp_seconds:last
+        expr: >-
+          max without (instance) (bftfs_backup_timestamp_seconds)
+          or last_over_time(job:bftfs_backup_timestamp_seconds:last[2d])
+      - record: job:bftfs_receipt_timestamp_seconds:last
+        expr: >-
+          max without (instance) (bftfs_receipt_timestamp_seconds)
+          or last_over_time(job:bftfs_receipt_timestamp_seconds:last[2d])
+      - alert: BftfsBackupGone
+        expr: >-
+          time() - job:bftfs_backup_timestamp_seconds:last > 2 * 86400
+          unless ignoring (instance) bftfs_backup_timestamp_seconds
+        labels: {severity: warning}
+        annotations:
+          summary: No host reports backups any more, and the last is more than two days old
+      - alert: BftfsReceiptOld
+        expr: time() - job:bftfs_receipt_timestamp_seconds:last > 2 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: The receipts of {{ $labels.path }} have not succeeded for two days
       - alert: BftfsScheduleLate
         expr: bftfs_snapshot_schedule_late == 1
         for: 5m
