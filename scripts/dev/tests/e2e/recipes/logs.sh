@@ -26,7 +26,12 @@ has() {
     diff <(seq "$1" "$2") <(awk '{ print $NF }' "$3")
 }
 has_closed() { [[ -z $(find "/proc/$job/fd" -lname "*/$1" 2>/dev/null) ]]; }
-log_of() { echo "b/logs/$1-$(date +%F).log"; }
+log_of() { echo "b/logs/$(date -d "${2:-0} days" +%F)/$1.log"; }
+# ship DAYS: writes the shipper's settings, as cron does so many days from now.
+ship() {
+    printed 'imfile' | sed "s/n days/& $1 days/; s,/etc/rsyslog.d/,,; s/systemctl/: &/" | sh
+    echo "if \$syslogtag == 'shipped' then $TOP/shipped" >>days.conf
+}
 
 recipe 'retain logs'
 recipe 'retain logs'
@@ -59,8 +64,8 @@ has 1 40 "$log"
 interrupt KILL
 
 # The second run ships the log, too.
-printed 'imfile' >>rules
-echo "if \$syslogtag == 'shipped' then action(type=\"omfile\" file=\"$TOP/shipped\")" >>rules
+ship 0
+cat days.conf >>rules
 serve one
 has 1 40 shipped
 send 41 60
@@ -104,6 +109,60 @@ interrupt KILL
 recipe 'async_append'
 for line in {1..50}; do echo "line $line"; done >>fast/logs/fast
 has 1 50 b/logs/fast
+
+# A shipper beside old days: a thousand in the long tests.
+rm shipped imfile-state*
+python3 - $((FIRST_ID || OUTAGE_SECS ? 1000 : 30)) <<'END'
+import concurrent.futures, datetime, pathlib, sys
+def make(age):
+    day = pathlib.Path(f"a/logs/{datetime.date.today() - datetime.timedelta(20 + age)}")
+    day.mkdir()
+    (day / "old.log").write_text("old\n")
+list(concurrent.futures.ThreadPoolExecutor(16).map(make, range(int(sys.argv[1]))))
+END
+# write DAY: appends the next line to a log of that day.
+line=0
+write() {
+    local log
+    log=a/$(log_of ship "$1" | cut -d/ -f2-)
+    mkdir -p "${log%/*}" && echo "ship $((++line))" >>"$log"
+}
+has_shipped() { cmp -s <(seq $line) <(awk '$(NF-1) == "ship" { print $NF }' shipped | sort -n); }
+# run_shipper DAYS: it delivers all that was written, once.
+run_shipper() {
+    ship "$1"
+    cp days.conf rules
+    serve shipper
+    await has_shipped
+}
+write 0
+run_shipper 0
+for day in 1 0 -1; do
+    write $day
+    await has_shipped
+done
+# It is down for a day, and then for nine.
+for days in '1 2' '2 11'; do
+    interrupt TERM
+    for day in $(seq "${days% *}" "${days#* }"); do write "$day"; done
+    run_shipper "${days#* }"
+done
+open=$(find "/proc/$job/fd" -lname '*/logs/*.log' -printf '%l\n' | sort -u)
+[[ $(wc -l <<<"$open") -le 11 && $open == *ship.log* && $open != *old.log* ]]
+[[ $(<shipped) != *" old"* ]]
+interrupt TERM
+
+# Midnight comes while lines are sent.
+printed 'dynaFile' >rules
+ahead=$(($(date -ud "$(date +%F) 23:59:57" +%s) - $(date +%s)))
+TZ=LATE$( ((ahead < 0)) || echo -)$(date -ud "@${ahead#-}" +%T) serve night
+sent=0
+tick() { ((++sent)) && send $sent $sent && [[ -s $(log_of night 1) ]]; }
+await tick
+both() { cat "$(log_of night)" "$(log_of night 1)" >both 2>/dev/null; grep -q " $sent\$" both; }
+await both
+has 1 $sent both
+interrupt KILL
 
 mkdir a/app
 echo "if \$programname == 'audit' then action(type=\"omfile\" file=\"$TOP/a/app/app.log\")" >rules
