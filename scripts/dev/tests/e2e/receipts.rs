@@ -135,7 +135,7 @@ fn each_name_gets_a_receipt_whatever_the_others_are() {
         admin retain kept --for 7y --append-only
         ssh-keygen -q -t ed25519 -N '' -f key; echo "east $(<key.pub)" >signers
         odd=($'a\n\xff"' $(printf %0255d 0) statement names done .changed .unfinished-receipt-a)
-        mkdir m/t; for name in "${odd[@]}"; do mkdir "m/t/$name"; echo 1 >"m/t/$name/statement"; done
+        for name in "${odd[@]}"; do mkdir -p "m/t/$name"; echo 1 >"m/t/$name/statement"; done
         echo 2 >m/t/file; ln -s /etc m/t/link; truncate -s 4E m/t/huge
         sync m/t; admin snapshot schedule day --every 1y --keep 1y
         until day=$(admin snapshot list | grep -o 'day-[^ ]*Z'); do sleep 0.1; done
