@@ -110,13 +110,17 @@ impl World {
     }
 
     fn execute(&mut self, operation: Operation) {
+        self.answer(operation);
+    }
+
+    fn answer(&mut self, operation: Operation) -> bftfs_fs::Response {
         self.time += 1;
         let (client, session) = (ClientId(1), SessionId(1));
         let context = Context { client, session, time: Wall(self.time), seq: Seq(self.seq) };
         let call = Call { credentials: Credentials::default(), operation }.encode();
         let result =
             FileSystem::new(0, 0).execute(&mut self.tree, &context, &call, &mut Vec::new());
-        decode_outcome(&result.to_bytes()).unwrap().unwrap();
+        decode_outcome(&result.to_bytes()).unwrap().unwrap()
     }
 
     /// Writes bytes that no other block has to the start of a block.

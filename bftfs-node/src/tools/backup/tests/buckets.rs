@@ -1,5 +1,6 @@
 //! Commands on a bucket that are killed or paused at each request, and a bucket that fails.
 
+mod daily;
 mod late;
 mod leftovers;
 mod memory;
