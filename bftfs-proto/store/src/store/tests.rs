@@ -8,6 +8,7 @@ mod direct;
 mod index;
 mod overflow;
 mod scrub;
+mod years;
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -17,6 +17,12 @@ use crate::table::IndexEntry;
 /// Blocks that are visited at a time, in addition to one for each `BYTES_PER_BLOCK` of the budget.
 const VISITED_BLOCKS: u64 = 1 << 15;
 const BYTES_PER_BLOCK: u64 = 1 << 10;
+/// A local pack is nearly empty if less than this part of it is live. Logs leave such packs: each
+/// checkpoint has their last blocks again, a little longer.
+const NEARLY_EMPTY_PART: u64 = 4;
+/// Those are cleaned already while more than this part of the live bytes is dead. With less, they
+/// may as well wait until more of their blocks have died.
+const SPARE_PART: u64 = 8;
 
 /// Moves blocks until `budget` bytes are moved or the packs are dense enough, and drops the packs
 /// that became empty.
@@ -26,6 +32,8 @@ pub(crate) fn clean(shared: &Shared, tier: Tier, mut budget: u64) -> io::Result<
     let may_be_full = tier == Tier::Cold && shared.cold().fails(BucketCall::Put);
     let tolerated = if may_be_full { 0 } else { 2 * live + shared.options.dead_bytes };
     let mut excess = total.saturating_sub(tolerated);
+    let spare = live / SPARE_PART + shared.options.dead_bytes;
+    let mut waste = if tier == Tier::Local { total.saturating_sub(live + spare) } else { 0 };
     // An object that fails in part would hold up every read that comes near that part.
     let bad = if tier == Tier::Cold { shared.cold().bad_packs() } else { BTreeSet::new() };
     let must_go = |id, pack: &Pack| bad.contains(&id) || is_mixed(shared, pack);
@@ -37,16 +45,21 @@ pub(crate) fn clean(shared: &Shared, tier: Tier, mut budget: u64) -> io::Result<
         {
             budget = 0;
         }
-        let is_worth = live == 0 || budget > 0 && (excess > 0 || must_go(id, &pack));
+        let is_due = excess > 0 || must_go(id, &pack);
+        let is_waste = |live| waste > 0 && NEARLY_EMPTY_PART * live < pack.sizes.len;
+        let is_worth = live == 0 || budget > 0 && (is_due || is_waste(live));
         if visits == 0 || !is_worth {
             continue;
         }
         let blocks = shared.with_unlisted(id, &pack, listing::list(shared, id, &pack)?)?;
         let pinned = blocks.iter().filter(|block| shared.index().holds.is_pinned(&block.digest));
         let pinned: u64 = pinned.map(|block| pack::size(block.len)).sum();
-        excess = excess.saturating_sub(pack.sizes.len.saturating_sub(live));
+        let is_sparse = 2 * (live + pinned) < pack.sizes.len;
+        let stays_worth = is_sparse && (live == 0 || is_due || is_waste(live + pinned));
+        let dead = pack.sizes.len.saturating_sub(live);
+        (excess, waste) = (excess.saturating_sub(dead), waste.saturating_sub(dead));
         // Its blocks are not dead, but wait for their checkpoint.
-        if pinned > 0 && 2 * (live + pinned) >= pack.sizes.len {
+        if pinned > 0 && !stays_worth {
             continue;
         }
         visits = visits.saturating_sub(blocks.len() as u64);
