@@ -323,6 +323,34 @@ tests:
           - exp_labels: {severity: warning, resource: inodes, job: bftfs-node}
             exp_annotations:
               summary: The file system has nearly used up its quota of inodes
+  # The files outgrow a disk.
+  - interval: 1m
+    input_series:
+      - series: bftfs_disk_free_bytes{instance="b"}
+        values: 101x20 100x20
+      - series: bftfs_disk_needed_bytes{instance="b"}
+        values: 1x41
+      - series: bftfs_disk_size_bytes{instance="b"}
+        values: 1000x41
+      - series: bftfs_room_low{instance="b", for="delegations"}
+        values: 0x20 1x20
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: BftfsDiskFilling
+      - eval_time: 40m
+        alertname: BftfsDiskFilling
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: b}
+            exp_annotations:
+              summary: Less than a tenth of the disk of the replica at b is left
+      - eval_time: 20m
+        alertname: BftfsRoomLow
+      - eval_time: 40m
+        alertname: BftfsRoomLow
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: b, for: delegations}
+            exp_annotations:
+              summary: The replica at b runs out of room for delegations
   # Replicas are connected, and still cannot be counted on.
   - interval: 1m
     input_series:

@@ -142,6 +142,18 @@ groups:
           summary: >-
             As the replica at {{ $labels.instance }} sees it, client {{ $labels.client }} delays
             others. If other replicas agree, `bftfs-node admin revoke {{ $labels.client }}` stops it
+      - alert: BftfsDiskFilling
+        expr: bftfs_disk_free_bytes - bftfs_disk_needed_bytes < bftfs_disk_size_bytes / 10
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: Less than a tenth of the disk of the replica at {{ $labels.instance }} is left
+      - alert: BftfsRoomLow
+        expr: bftfs_room_low == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: The replica at {{ $labels.instance }} runs out of room for {{ $labels.for }}
       - alert: BftfsDiskNearlyFull
         expr: bftfs_disk_free_bytes < 2 * bftfs_disk_needed_bytes
         labels: {severity: warning}

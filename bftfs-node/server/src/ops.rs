@@ -4,6 +4,7 @@
 mod measure;
 pub(crate) mod organisations;
 mod report;
+mod room;
 pub(crate) mod stall;
 mod verdict;
 mod views;

@@ -55,6 +55,11 @@ pub(super) fn process(report: &StatusReport, metrics: &mut Metrics) {
     metrics.gauge("disk_free_bytes", help, &[], number(disk.free_bytes));
     let help = "With less free space, new contents are refused";
     metrics.gauge("disk_needed_bytes", help, &[], number(disk.needed_bytes));
+    metrics.gauge("disk_size_bytes", "The size of that disk", &[], number(disk.total_bytes));
+    let low = report.low_room();
+    for (what, is_low) in [("delegations", low.delegations), ("packs", low.packs)] {
+        metrics.flag("room_low", "Whether the room for this runs out", &[("for", what)], is_low);
+    }
     for (kind, bytes) in [("live", store.live_bytes), ("dead", store.dead_bytes)] {
         let help = "Size of the stored blocks";
         metrics.gauge("store_bytes", help, &[("kind", kind)], number(bytes));

@@ -19,6 +19,7 @@ use rustix::time::{ClockId, clock_gettime};
 use serde::Serialize;
 
 use super::organisations::Organisations;
+use super::room::LowRoom;
 use super::stall::Stall;
 use super::verdict::{Facts, Seat, Trouble, Verdict};
 use super::views::why_not_begun;
@@ -217,6 +218,7 @@ impl StatusReport {
             organisations: self.agreed.organisations.clone(),
             heard: self.heard(),
             short_of_files: self.findings.short_of_files.clone(),
+            low_room: self.low_room(),
             faulty_clients: faulty.cloned().collect(),
             slow_primaries: self.replica.slow_primaries.clone(),
             delaying_clients: delaying.map(|it| (it.id, name_of(it.id).cloned())).collect(),
@@ -234,6 +236,17 @@ impl StatusReport {
             snapshots_stop_delegations: self.agreed.history.stops_delegations,
         };
         Self { verdict: facts.verdict(), ..self }
+    }
+
+    pub(super) fn low_room(&self) -> LowRoom {
+        let (all, history) = (&self.store.contents, &self.agreed.history);
+        let cold = self.store.cold.as_ref();
+        let (packs, bytes) = cold.map_or((0, 0), |cold| (cold.packs, cold.bytes));
+        let (packs, stored) = (all.packs.saturating_sub(packs), all.bytes.saturating_sub(bytes));
+        // As the policy reckons: contents in a bucket need no room here.
+        let files = self.agreed.capacity.used_bytes.saturating_sub(history.bytes);
+        let copy = if cold.is_some() { files.min(stored) } else { files };
+        LowRoom::of(self.disk, packs as u64, stored, if history.snapshots > 0 { copy } else { 0 })
     }
 
     fn is_proven(&self, who: &str) -> bool {

@@ -9,6 +9,7 @@ use bftfs_proto::replica::SlowPrimary;
 use serde::{Deserialize, Serialize};
 
 use super::report::CA;
+use super::room::LowRoom;
 use crate::history::NO_DELEGATIONS;
 
 /// The part of the capacity, in percent, above which it is nearly used up.
@@ -69,6 +70,7 @@ pub(crate) struct Facts {
     /// The replicas that this one hears, including itself.
     pub(crate) heard: usize,
     pub(crate) short_of_files: Vec<u32>,
+    pub(crate) low_room: LowRoom,
     pub(crate) faulty_clients: Vec<String>,
     pub(crate) slow_primaries: Vec<SlowPrimary>,
     /// The ids of the clients that make others wait here, with their names.
@@ -167,7 +169,10 @@ impl Facts {
                 self.replica(id)
             )),
         });
-        files.chain(disks)
+        // The early warning adds nothing once delegations have ended.
+        let mut low = self.low_room;
+        low.delegations &= !self.snapshots_stop_delegations;
+        files.chain(disks).chain(low.advice())
     }
 
     /// The certificates of others that expire soon. A client can go on showing an old one, so that

@@ -48,6 +48,8 @@ pub struct DiskReport {
     pub free_bytes: u64,
     /// Space that must be free. With less, the replica reports a shortage.
     pub needed_bytes: u64,
+    /// The size of the disk.
+    pub total_bytes: u64,
     /// What the replica reports.
     pub space: DiskSpace,
 }
@@ -98,7 +100,7 @@ impl Disk {
         } else {
             DiskSpace::Enough
         };
-        self.report = DiskReport { free_bytes, needed_bytes, space };
+        self.report = DiskReport { free_bytes, needed_bytes, total_bytes, space };
         (space != before).then_some(before)
     }
 

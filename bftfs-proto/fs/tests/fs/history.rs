@@ -18,6 +18,7 @@ mod reservations;
 mod retention;
 mod rig;
 mod room;
+mod sizing;
 mod times;
 mod twin;
 mod work;

@@ -163,3 +163,29 @@ fn cold_contents_need_no_local_room_for_a_snapshot() {
         Ok(())
     });
 }
+
+#[test]
+fn status_warns_before_delegations_end_and_before_the_disk_is_full() {
+    with_cluster(1, |lab| {
+        let disk = SmallDisk::under(lab, 0, 800 << 20)?;
+        let mount = lab.mount("files", MountMode::Relatime)?;
+        let (source, target) = source_and_target(mount.point())?;
+        (0..128).try_for_each(|number| copy(&source, &target, number).map(drop))?;
+        admin(lab, &["snapshot", "take", "all"])?;
+        pass_checkpoints(lab, 2)?;
+        let status = || anyhow::Ok(lab.cluster.counters(0)?.other);
+        let files = status()?["capacity"]["used_bytes"].as_u64().unwrap();
+        // The last step is the way out.
+        let steps = [(files + files / 16, "running out of room"), (8 << 20, "a tenth of the disk")];
+        for (left, advice) in steps.into_iter().chain([(2 * files, "Healthy")]) {
+            let is_said = || {
+                let status = status()?;
+                disk.leave_free(status["disk"]["needed_bytes"].as_u64().unwrap() + left)?;
+                anyhow::Ok(status["verdict"].to_string().contains(advice))
+            };
+            let is_said = wait_until(bound(PATIENCE), || is_said().unwrap_or(false));
+            ensure!(is_said, "{advice}: {}", status()?["verdict"]);
+        }
+        Ok(())
+    });
+}
