@@ -88,6 +88,7 @@ struct OperationReport {
 pub(crate) struct OperatedMount<B> {
     pub(crate) facts: MountFacts,
     pub(crate) identity: Identity,
+    pub(crate) is_joint: bool,
     pub(crate) client: ClientHandle,
     pub(crate) volume: Volume<B>,
     pub(crate) connection: Connection<B>,
@@ -119,7 +120,7 @@ impl<B: Backend> Operated for OperatedMount<B> {
             open_files: self.volume.session().open_files(),
             cpu_us: cpu.tv_sec * 1_000_000 + cpu.tv_nsec / 1000,
             log_lines_dropped: bftfs_ops::log::dropped_lines(),
-            certificate_days: self.identity.days_left(),
+            certificate_days: self.identity.presented_days(self.is_joint),
             operations: OperationReport {
                 ordered: done.ordered,
                 reads: done.reads,

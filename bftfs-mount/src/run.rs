@@ -308,6 +308,7 @@ impl Mount {
                 durability: self.cluster.durability.name(),
             },
             identity: Identity::load(&cli.cert, &cli.key)?,
+            is_joint: self.cluster.is_joint(),
             client: self.client.clone(),
             volume: self.volume.clone(),
             connection: self.backlog.connection.clone(),

@@ -517,7 +517,8 @@ impl Driver {
     }
 
     fn report(&mut self) -> StatusReport {
-        let (own_days, ca_days) = (self.identity.days_left(), self.ca.as_deref().map(days_left));
+        let own_days = self.identity.presented_days(self.ca.is_none());
+        let ca_days = self.ca.as_deref().map(days_left);
         let seen = self.links.certificate_days().into_iter();
         let seen = seen.map(|(member, days)| (member.to_string(), days));
         let (replica, counters) = (self.replica.status(), self.links.counters());

@@ -285,23 +285,11 @@ fn is_self_issued(der: &CertificateDer<'_>) -> bool {
     X509Certificate::from_der(der).is_ok_and(|(_, x509)| x509.issuer() == x509.subject())
 }
 
-/// Signs a certificate with the key and the DNS names of `old` that is valid by every clock.
-fn lasting(
-    old: &CertificateDer<'_>,
-    key: &PrivatePkcs8KeyDer<'_>,
-) -> Result<CertificateDer<'static>, rcgen::Error> {
-    let mut params = rcgen::CertificateParams::new(names(old).unwrap_or_default())?;
-    params.distinguished_name.push(rcgen::DnType::CommonName, "bftfs member");
-    params.not_before = rcgen::date_time_ymd(1970, 1, 1);
-    params.not_after = params.not_before + Duration::from_secs(ALWAYS.to.unsigned_abs());
-    Ok(params.self_signed(&rcgen::KeyPair::try_from(key)?)?.into())
-}
-
 /// A certificate with its private key.
 pub struct Identity {
     path: PathBuf,
-    /// Whether `chain` is not that of the file, but one that never expires.
-    pub(crate) lasts: bool,
+    /// The dates of a self-signed certificate that was not valid when it was read.
+    out_of_date: Option<Validity>,
     pub(crate) chain: Vec<CertificateDer<'static>>,
     key: PrivatePkcs8KeyDer<'static>,
     signer: Signer,
@@ -315,17 +303,17 @@ impl fmt::Debug for Identity {
 }
 
 impl Identity {
-    /// Reads a certificate and its key, both PEM. The dates of a self-signed certificate, as in a
-    /// joint cluster, do not count. Peers up to 0.4.0 check them, so it is signed anew in memory.
+    /// Reads a certificate and its key, both PEM. The dates of a self-signed certificate are left
+    /// to the links, since they do not count in a joint cluster.
     ///
     /// # Errors
     /// If one cannot be read or parsed, others have access to the key, the two do not belong
     /// together, or the certificate of a CA is not valid now.
     pub fn load(certificate: &Path, key: &Path) -> Result<Self, IdentityError> {
         let leaf = Certificate::load(certificate)?;
-        let mut chain = load_chain(certificate)?;
-        let lasts = is_self_issued(&chain[0]);
-        if !lasts && !leaf.validity.contains(SystemTime::now()) {
+        let chain = load_chain(certificate)?;
+        let out_of_date = Some(leaf.validity).filter(|dates| !dates.contains(SystemTime::now()));
+        if out_of_date.is_some() && !is_self_issued(&chain[0]) {
             let path = certificate.into();
             return Err(IdentityError::OutOfDate { path, validity: leaf.validity });
         }
@@ -335,13 +323,9 @@ impl Identity {
             let (key, certificate) = (key.into(), certificate.into());
             return Err(IdentityError::Mismatch { key, certificate });
         }
-        if lasts {
-            let bad = |_| IdentityError::BadCertificate { path: certificate.into() };
-            chain = vec![lasting(&chain[0], &der).map_err(bad)?];
-        }
         Ok(Self {
             path: certificate.into(),
-            lasts,
+            out_of_date,
             chain,
             key: der,
             signer,
@@ -356,10 +340,32 @@ impl Identity {
     }
 
     /// Returns the whole days until the certificate that is in the file now expires, if it can be
-    /// read. A self-signed one lasts until the year 9999.
+    /// read.
     #[must_use]
     pub fn days_left(&self) -> Option<i64> {
-        if self.lasts { Some(ALWAYS.days_left(SystemTime::now())) } else { days_left(&self.path) }
+        days_left(&self.path)
+    }
+
+    /// The same for the certificate that is presented. In a joint cluster it ends in 9999.
+    #[must_use]
+    pub fn presented_days(&self, is_joint: bool) -> Option<i64> {
+        if is_joint { Some(ALWAYS.days_left(SystemTime::now())) } else { self.days_left() }
+    }
+
+    /// Checks the dates that `load` has let pass.
+    pub(crate) fn require_valid(&self) -> Result<(), IdentityError> {
+        let error = |validity| Err(IdentityError::OutOfDate { path: self.path.clone(), validity });
+        self.out_of_date.map_or(Ok(()), error)
+    }
+
+    /// Signs a certificate with the same key and DNS names that is valid by every clock. Peers up
+    /// to 0.4.0 check the dates also in a joint cluster.
+    pub(crate) fn lasting(&self) -> Result<CertificateDer<'static>, rcgen::Error> {
+        let mut params = rcgen::CertificateParams::new(names(&self.chain[0]).unwrap_or_default())?;
+        params.distinguished_name.push(rcgen::DnType::CommonName, "bftfs member");
+        params.not_before = rcgen::date_time_ymd(1970, 1, 1);
+        params.not_after = params.not_before + Duration::from_secs(ALWAYS.to.unsigned_abs());
+        Ok(params.self_signed(&rcgen::KeyPair::try_from(&self.key)?)?.into())
     }
 
     pub(crate) fn private_key(&self) -> PrivateKeyDer<'static> {

@@ -43,7 +43,7 @@ use tracing::warn;
 use crate::cluster_file::ClusterFile;
 use crate::counters::{CounterReport, Counters, kind};
 use crate::frame::{Encoded, prime_allocator};
-use crate::identity::{Identity, IdentityError};
+use crate::identity::{Certificate, Identity, IdentityError};
 use crate::members::{Members, Standing};
 use crate::presented;
 use crate::tls::{TlsError, Trust};
@@ -163,8 +163,8 @@ struct Shared {
     /// Whether each connection begins with a question for the members.
     asks_first: bool,
     compressing: Compressing,
-    /// The file of the own certificate, if that expires.
-    certificate: Option<PathBuf>,
+    /// The file of the own certificate and what it had at the start, if that expires.
+    certificate: Option<(PathBuf, Certificate)>,
 }
 
 /// A handle to the links. Clones share them.
@@ -237,6 +237,9 @@ impl Links {
         (me, listen): (Principal, Option<SocketAddr>),
         asks_first: bool,
     ) -> Result<(Self, Events), LinksError> {
+        if !file.is_joint() {
+            identity.require_valid()?;
+        }
         let members = Arc::new(Members::new(file));
         let counters = Arc::new(Counters::default());
         let protocols = Protocols::new(file, me);
@@ -253,6 +256,7 @@ impl Links {
         let ids = (0..u32::try_from(REPLICAS_MAX).unwrap_or(u32::MAX)).map(ReplicaId);
         let targets: Vec<ReplicaId> = ids.filter(below).collect();
         let (cluster, peers, refusals) = (file.id, Mutex::default(), accept::Throttle::default());
+        let own = Certificate::parse(&identity.chain[0]).filter(|_| !file.is_joint());
         let shared = Arc::new(Shared {
             me,
             cluster,
@@ -264,7 +268,7 @@ impl Links {
             turns: AtomicU64::new(0),
             asks_first,
             compressing: Compressing::default(),
-            certificate: (!file.is_joint()).then(|| identity.path().into()),
+            certificate: own.map(|own| (identity.path().into(), own)),
             peers,
             refusals,
         });
@@ -275,9 +279,10 @@ impl Links {
             tasks.push(watch(file.ca_path(), presented::REPLACE_CA).abort_handle());
         }
         for target in targets {
-            let config = endpoint::dialer(file, identity, target, &trust)?;
+            let config = |only_shows| endpoint::dialer(file, identity, target, &trust, only_shows);
+            let configs = (config(false)?, config(true)?);
             let route = Route::new(hosts.remove(&target).zip(shared.members.address(target)));
-            let dialing = dial::keep_connected(shared.clone(), target, config, route);
+            let dialing = dial::keep_connected(shared.clone(), target, configs, route);
             tasks.push(tokio::spawn(dialing).abort_handle());
         }
         if matches!(me, Principal::Replica(_)) {
@@ -528,7 +533,7 @@ impl Shared {
     /// closed: the replica has restarted or lost it. Fails if a client has too many connections or
     /// its access was revoked, or if another machine has the replica's place.
     fn register(&self, connection: &Arc<Connection>) -> Result<(), Code> {
-        self.members.see(connection.peer, connection.certificate());
+        self.members.see(connection.certificate());
         let mut peers = self.peers();
         match connection.peer {
             // It may have been replaced since the handshake.

@@ -190,10 +190,13 @@ impl Members {
     }
 
     /// Notes the certificate with which a member has completed a handshake.
-    pub(crate) fn see(&self, member: Principal, certificate: Option<Certificate>) {
+    pub(crate) fn see(&self, certificate: Option<Certificate>) {
         let mut state = self.state();
-        let dated = certificate.filter(|_| !state.file.is_joint());
-        state.seen.extend(dated.map(|certificate| (member, certificate)));
+        if let Some(dated) = certificate.filter(|_| !state.file.is_joint())
+            && let Ok(member) = state.find(&dated.key)
+        {
+            state.seen.insert(member, dated);
+        }
     }
 
     /// The whole days that the noted certificates have left, if their keys still let anybody in.

@@ -26,11 +26,19 @@ pub(crate) struct Presented {
 }
 
 impl Presented {
-    pub(crate) fn new(identity: &Identity, provider: &CryptoProvider) -> Result<Self, Error> {
+    pub(crate) fn new(
+        identity: &Identity,
+        is_joint: bool,
+        provider: &CryptoProvider,
+    ) -> Result<Arc<Self>, Error> {
         let key = provider.key_provider.load_private_key(identity.private_key())?;
-        let current = Mutex::new(Arc::new(CertifiedKey::new(identity.chain.clone(), key)));
-        let path = (!identity.lasts).then(|| identity.path().into());
-        Ok(Self { path, current, renewals: Reread::new() })
+        let (chain, path) = if is_joint {
+            (vec![identity.lasting().map_err(|error| Error::General(error.to_string()))?], None)
+        } else {
+            (identity.chain.clone(), Some(identity.path().into()))
+        };
+        let current = Mutex::new(Arc::new(CertifiedKey::new(chain, key)));
+        Ok(Arc::new(Self { path, current, renewals: Reread::new() }))
     }
 
     /// Returns the certificate in the file, if it has the same key and is valid now; otherwise the

@@ -22,6 +22,7 @@ use crate::identity::{Identity, replica_named};
 use crate::members::{Members, Unknown};
 use crate::presented::Presented;
 use crate::roots::Roots;
+use crate::version::SHOWING;
 
 pub use crate::roots::TlsError;
 
@@ -72,6 +73,7 @@ pub(crate) struct Trust {
     counters: Arc<Counters>,
     /// The names for ALPN.
     protocols: Vec<Vec<u8>>,
+    is_joint: bool,
 }
 
 impl Trust {
@@ -83,7 +85,7 @@ impl Trust {
     ) -> Result<Self, TlsError> {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let roots = Arc::new(Roots::load(file, provider.clone())?);
-        Ok(Self { provider, roots, members, counters, protocols })
+        Ok(Self { provider, roots, members, counters, protocols, is_joint: file.is_joint() })
     }
 
     /// The TLS configuration for accepting connections as replica `me`.
@@ -101,19 +103,21 @@ impl Trust {
         let mut config = ServerConfig::builder_with_provider(self.provider.clone())
             .with_protocol_versions(&[&rustls::version::TLS13])?
             .with_client_cert_verifier(Arc::new(verifier))
-            .with_cert_resolver(Arc::new(Presented::new(identity, &self.provider)?));
+            .with_cert_resolver(Presented::new(identity, self.is_joint, &self.provider)?);
         config.alpn_protocols = self.protocols.clone();
+        config.alpn_protocols.push(SHOWING.into());
         // Neither tickets nor early data: every connection authenticates anew.
         config.send_tls13_tickets = 0;
         config.max_early_data_size = 0;
         config.try_into().map_err(|_| TlsError::Cipher)
     }
 
-    /// The TLS configuration for dialling replica `target`.
+    /// The TLS configuration for dialling replica `target`, for a link or to show certificates.
     pub(crate) fn dialer(
         &self,
         identity: &Identity,
         target: ReplicaId,
+        only_shows: bool,
     ) -> Result<QuicClientConfig, TlsError> {
         let verifier = DialersVerifier {
             roots: self.roots.clone(),
@@ -125,8 +129,9 @@ impl Trust {
             .with_protocol_versions(&[&rustls::version::TLS13])?
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(verifier))
-            .with_client_cert_resolver(Arc::new(Presented::new(identity, &self.provider)?));
-        config.alpn_protocols = self.protocols.clone();
+            .with_client_cert_resolver(Presented::new(identity, self.is_joint, &self.provider)?);
+        config.alpn_protocols =
+            if only_shows { vec![SHOWING.into()] } else { self.protocols.clone() };
         config.resumption = Resumption::disabled();
         config.enable_early_data = false;
         config.try_into().map_err(|_| TlsError::Cipher)

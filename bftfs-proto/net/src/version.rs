@@ -24,6 +24,9 @@ const WITHOUT_COMPLAINTS: &str = "bftfs/5";
 /// The wire version of release 0905bbe, whose protocol could give wrong answers.
 const FIRST: &str = "bftfs/1";
 
+/// The name of a handshake that only shows certificates. Releases up to 0.4.0 refuse it.
+pub(crate) const SHOWING: &str = "bftfs certificates";
+
 /// Both ends read this.
 pub(crate) const OTHER_ID: &str =
     "its cluster has another id: one of the two has an old cluster file";
@@ -71,7 +74,7 @@ impl Protocols {
     }
 }
 
-fn chosen_name(quic: &quinn::Connection) -> Vec<u8> {
+pub(crate) fn chosen_name(quic: &quinn::Connection) -> Vec<u8> {
     let data = quic.handshake_data().and_then(|any| any.downcast::<HandshakeData>().ok());
     data.and_then(|data| data.protocol).unwrap_or_default()
 }

@@ -215,8 +215,7 @@ fn each_machine_renews_and_replaces_its_own() {
     done(&east, &["renew", "--days", "1000"]);
     for kind in ["replica", "client"] {
         let identity = all.identity("east", kind);
-        assert!(identity.principal(&before).is_ok());
-        assert!(matches!(bftfs_net::identity::days_left(identity.path()), Some(999 | 1000)));
+        assert!(identity.principal(&before).is_ok() && identity.days_left() >= Some(999));
     }
     let mut last = before.replicas[0].key;
     for (is_removed, stays) in [(false, false), (false, true), (true, false)] {

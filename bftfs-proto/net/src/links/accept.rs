@@ -14,9 +14,10 @@ use tracing::{debug, warn};
 
 use super::closed::explain;
 use super::connection::{self, Connection};
-use super::{Event, Shared, strangers};
+use super::{Code, Event, Shared, strangers};
 use crate::identity::replica_named;
 use crate::members::Unknown;
+use crate::version::{SHOWING, chosen_name};
 
 /// Concurrent handshakes.
 const HANDSHAKES_MAX: usize = 64;
@@ -54,6 +55,10 @@ async fn serve(shared: Arc<Shared>, incoming: Incoming, mut slot: Slot) {
         }
     };
     drop(slot);
+    if let Some(quic) = connected.as_ref().ok().filter(|it| chosen_name(it) == SHOWING.as_bytes()) {
+        shared.members.see(connection::certificate(quic));
+        return quic.close(Code::Shutdown.into(), b"the certificate was seen");
+    }
     let quic = match connected.and_then(|quic| shared.check_version(quic)) {
         Ok(quic) => quic,
         Err(reason) if shared.refusals.is_due() => {

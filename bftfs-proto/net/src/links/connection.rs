@@ -243,7 +243,7 @@ impl Connection {
 
     /// What the peer has shown in the handshake.
     pub(super) fn certificate(&self) -> Option<Certificate> {
-        Certificate::parse(&leaf(&self.quic)?)
+        certificate(&self.quic)
     }
 
     pub(super) fn address(&self) -> std::net::SocketAddr {
@@ -466,6 +466,11 @@ fn is_from(quic: &quinn::Connection, members: &Members, member: Principal) -> bo
 /// Returns the certificate of the other end.
 pub(super) fn leaf(quic: &quinn::Connection) -> Option<CertificateDer<'static>> {
     quic.peer_identity()?.downcast::<Vec<CertificateDer<'static>>>().ok()?.into_iter().next()
+}
+
+/// The same, parsed.
+pub(super) fn certificate(quic: &quinn::Connection) -> Option<Certificate> {
+    Certificate::parse(&leaf(quic)?)
 }
 
 /// Runs a connection until it is closed, and returns the reason.

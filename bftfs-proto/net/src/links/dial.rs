@@ -4,9 +4,11 @@
 //! resets alone.
 
 use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
+use bftfs_proto::message::Message;
 use bftfs_proto::types::{Principal, ReplicaId};
 use quinn::ConnectionError;
 use tokio::time::{sleep, timeout};
@@ -16,7 +18,8 @@ use super::connection::{self, Connection};
 use super::route::Route;
 use super::{Code, Event, Shared, silence, strangers};
 use crate::clock::nanos;
-use crate::identity::{RENEWAL_DAYS, days_left};
+use crate::identity::{Certificate, RENEWAL_DAYS, Validity};
+use crate::reread::Reread;
 use crate::tls::replica_name;
 
 /// The pause after the first failure; it doubles up to [`PAUSE_MAX`].
@@ -44,10 +47,10 @@ const UNKNOWN: &str = "its key is not in the cluster file, and nobody has shown 
 pub(super) async fn keep_connected(
     shared: Arc<Shared>,
     target: ReplicaId,
-    config: quinn::ClientConfig,
+    (config, showing): (quinn::ClientConfig, quinn::ClientConfig),
     mut route: Route,
 ) {
-    let dialler = Dialler { shared: shared.clone(), target, config };
+    let dialler = Dialler { shared: shared.clone(), target, config, showing };
     let (mut pause, mut count) = (PAUSE, shared.members.count().subscribe());
     while !shared.events.is_closed() {
         // It may be added later, or again.
@@ -106,21 +109,32 @@ struct Dialler {
     shared: Arc<Shared>,
     target: ReplicaId,
     config: quinn::ClientConfig,
+    /// For a handshake that only shows the certificates.
+    showing: quinn::ClientConfig,
 }
 
 impl Dialler {
+    async fn handshake(
+        &self,
+        config: &quinn::ClientConfig,
+        address: SocketAddr,
+        patience: Duration,
+    ) -> Result<quinn::Connection, String> {
+        let name = replica_name(self.target);
+        let endpoint = self.shared.endpoints.towards(address).map_err(|error| error.to_string())?;
+        let connecting = endpoint.connect_with(config.clone(), address, &name);
+        let connecting = connecting.map_err(|error| error.to_string())?;
+        let quic =
+            timeout(patience, connecting).await.map_err(|_| "no answer over UDP".to_owned())?;
+        quic.map_err(|error| explain(&error))
+    }
+
     async fn dial(
         &self,
         address: SocketAddr,
         patience: Duration,
     ) -> Result<Arc<Connection>, String> {
-        let name = replica_name(self.target);
-        let endpoint = self.shared.endpoints.towards(address).map_err(|error| error.to_string())?;
-        let connecting = endpoint.connect_with(self.config.clone(), address, &name);
-        let connecting = connecting.map_err(|error| error.to_string())?;
-        let quic =
-            timeout(patience, connecting).await.map_err(|_| "no answer over UDP".to_owned())?;
-        let quic = quic.map_err(|error| explain(&error))?;
+        let quic = self.handshake(&self.config, address, patience).await?;
         let quic = self.shared.check_version(quic)?;
         Ok(Connection::new(&self.shared, quic, Principal::Replica(self.target)))
     }
@@ -146,26 +160,32 @@ impl Dialler {
     }
 
     /// Certificates travel only in handshakes, and a replica warns of the last that it saw. So one
-    /// more is made when the own certificate was renewed, and daily while one expires soon. `old`
-    /// is not given up for it: it may be all that a member with an expired certificate has.
-    async fn show_renewals(&self, old: &Connection) -> Arc<Connection> {
-        let Some(path) = &self.shared.certificate else { return std::future::pending().await };
-        let peer = old.certificate().filter(|_| matches!(self.shared.me, Principal::Replica(_)));
-        let peer = || peer.as_ref().map(|it| it.validity.days_left(SystemTime::now()));
-        let mut before = [days_left(path), peer()];
+    /// more is made whenever the days left change: daily, and after a renewal. It makes no link and
+    /// leaves `link` alone. A replica that speaks an older wire version would refuse it.
+    async fn show_renewals(&self, link: &Connection) -> Arc<Connection> {
+        let file =
+            self.shared.certificate.as_ref().filter(|_| link.carries(&Message::AskCondition));
+        let Some((path, first)) = file else { return std::future::pending().await };
+        let is_replica = matches!(self.shared.me, Principal::Replica(_));
+        let dates = |peer: Option<Certificate>| Some(peer.filter(|_| is_replica)?.validity);
+        let days =
+            |both: [Option<Validity>; 2]| both.map(|it| Some(it?.days_left(SystemTime::now())));
+        let (mut own, mut peer) = (Some(first.validity), dates(link.certificate()));
+        let mut before = days([own, peer]);
         loop {
             // Two days early, so that one that was renewed in time causes no warning.
             let is_due = before.iter().flatten().any(|days| *days < RENEWAL_DAYS + 2);
             sleep(RENEWAL_CHECKS[usize::from(!is_due)]).await;
-            let now = [days_left(path), peer()];
-            if (now[0] > before[0] || is_due && now != before)
-                && let Ok(new) = self.dial(old.address(), ATTEMPT).await
+            own = validity(path.clone()).await.or(own);
+            if days([own, peer]) != before
+                && let Ok(quic) = self.handshake(&self.showing, link.address(), ATTEMPT).await
             {
-                // Its first stream tells that it has seen the certificate.
-                let _seen = timeout(ATTEMPT, new.accept()).await;
-                new.close(Code::Replaced, "it only showed the certificates");
+                self.shared.members.see(connection::certificate(&quic));
+                peer = dates(connection::certificate(&quic));
+                // The replica closes it when it has seen the certificate.
+                let _seen = timeout(ATTEMPT, quic.closed()).await;
             }
-            before = now;
+            before = days([own, peer]);
         }
     }
 
@@ -211,6 +231,13 @@ impl Dialler {
             new.close(Code::Replaced, "the older connection answers after all");
         }
     }
+}
+
+/// Reads the dates in a file while the network's thread goes on.
+async fn validity(path: PathBuf) -> Option<Validity> {
+    static READS: Reread<Option<Validity>> = Reread::new();
+    let read = |path: &Path| Some(Certificate::load(path).ok()?.validity);
+    tokio::task::spawn_blocking(move || READS.get(&path, read)?).await.ok()?
 }
 
 /// Returns half to all of `pause`, so that not all peers dial at the same time.

@@ -162,8 +162,10 @@ pub(super) fn dialer(
     identity: &Identity,
     target: ReplicaId,
     trust: &Trust,
+    only_shows: bool,
 ) -> Result<quinn::ClientConfig, LinksError> {
-    let mut config = quinn::ClientConfig::new(Arc::new(trust.dialer(identity, target)?));
+    let mut config =
+        quinn::ClientConfig::new(Arc::new(trust.dialer(identity, target, only_shows)?));
     config.transport_config(Arc::new(transport(file)));
     Ok(config)
 }

@@ -58,11 +58,11 @@ fn released_peers_accept_what_is_presented_whatever_the_file_and_their_clocks_sa
     for year in [2001, 2300] {
         let (in_file, identity) = redate(all.path(), "replica", year);
         assert_eq!(released_accept(&in_file, UnixTime::now()), [false; 2]);
-        assert!(identity.days_left() > Some(2_000_000));
-        let presented = Presented::new(&identity, &rustls::crypto::ring::default_provider());
+        assert!(identity.presented_days(true) > Some(2_000_000));
+        let presented = Presented::new(&identity, true, &rustls::crypto::ring::default_provider());
         // A file that is valid now would expire again.
         bftfs_certs::joint::renew(&all.path().join("0"), 1).unwrap();
-        let shown = rustls::client::ResolvesClientCert::resolve(&presented.unwrap(), &[], &[]);
+        let shown = rustls::client::ResolvesClientCert::resolve(&*presented.unwrap(), &[], &[]);
         let leaf = &shown.unwrap().cert[0];
         assert_eq!(crate::identity::public_key(leaf), Some(file.replicas[0].key));
         for years in [0, 30, 57, 65, 500] {

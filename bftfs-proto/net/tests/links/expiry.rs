@@ -1,15 +1,18 @@
 //! What a replica knows of the certificates of one owner's CA.
 
 use std::collections::BTreeMap;
+use std::fs;
 use std::time::{Duration, SystemTime};
 
 use bftfs_certs::{Authority, Period, Subject};
-use bftfs_net::Standing;
+use bftfs_net::{Event, Links, Standing};
 use bftfs_proto::auth::PublicKey;
+use bftfs_proto::engine::To;
 use bftfs_proto::members::{Change, Former, Members};
-use bftfs_proto::types::{ClientId, ReplicaId, Seq};
+use bftfs_proto::message::Message;
+use bftfs_proto::types::{ClientId, Principal, ReplicaId, Seq};
 
-use crate::support::{Dir, Node, dial, until};
+use crate::support::{Dir, Node, dial, files, next, until};
 use crate::{ALICE, BOB, R0, R1};
 
 const HALF_A_DAY: u64 = 43_200;
@@ -19,6 +22,15 @@ fn renew(dir: &Dir, subject: &Subject, days: u64, seconds: u64) {
     let to = SystemTime::now() + Duration::from_secs(days * 86_400 + seconds);
     let period = Period { to, ..Period::days(1).unwrap() };
     Authority::load(dir.path(), "dev").unwrap().renew(dir.path(), "dev", subject, period).unwrap();
+}
+
+/// Asserts that a message passes each way, and that nothing has happened to the link before.
+async fn is_undisturbed(zero: &mut Node, other: &mut Node, who: Principal) {
+    other.links.send(To::One(R0), &Message::AskMembers(0));
+    zero.links.send(To::One(who), &Message::AskMembers(0));
+    for event in [next(zero).await, next(other).await] {
+        assert!(matches!(event, Event::Message(..)), "{event:?}");
+    }
 }
 
 #[tokio::test]
@@ -62,7 +74,43 @@ async fn a_client_shows_its_renewed_certificate_and_stays_connected() {
     alice.connected(&[R0]).await;
     renew(&dir, &subject, 99, HALF_A_DAY);
     until(|| zero.links.certificate_days() == BTreeMap::from([(ALICE, 99)])).await;
-    assert!(alice.links.failures().is_empty() && alice.links.connected().contains(&R0));
+    is_undisturbed(&mut zero, &mut alice, ALICE).await;
+}
+
+#[tokio::test]
+async fn a_replica_shows_its_renewed_certificate_and_stays_connected() {
+    let (dir, subject) = (Dir::new(2), Subject::Replica(ReplicaId(1)));
+    renew(&dir, &subject, 3, HALF_A_DAY);
+    let (mut zero, mut one) = (Node::replica(&dir, 0), Node::replica(&dir, 1));
+    zero.connected(&[R1]).await;
+    one.connected(&[R0]).await;
+    renew(&dir, &subject, 99, HALF_A_DAY);
+    until(|| zero.links.certificate_days() == BTreeMap::from([(R1, 99)])).await;
+    is_undisturbed(&mut zero, &mut one, R1).await;
+}
+
+#[tokio::test]
+async fn a_self_signed_certificate_has_dates_and_is_replaced_like_any_other() {
+    let (dir, subject) = (Dir::new(1), Subject::Client("alice".into()));
+    let (certificate, key) = files(dir.path(), &subject);
+    let proper = fs::read(&certificate).unwrap();
+    let sign = |until_year| {
+        let pair = rcgen::KeyPair::from_pem(&fs::read_to_string(&key).unwrap()).unwrap();
+        let mut params = rcgen::CertificateParams::new([subject.dns_name()]).unwrap();
+        params.not_after = rcgen::date_time_ymd(until_year, 1, 1);
+        fs::write(&certificate, params.self_signed(&pair).unwrap().pem()).unwrap();
+        dir.identity(&subject)
+    };
+    let expired = sign(2001);
+    assert!(expired.days_left() < Some(0), "{:?}", expired.days_left());
+    let refused = Links::client(&dir.file(), &expired).map(drop).unwrap_err();
+    assert!(refused.to_string().contains("renew it"), "{refused}");
+
+    let mut zero = Node::replica(&dir, 0);
+    let (links, _, _events) = Links::client(&dir.file(), &sign(2300)).unwrap();
+    until(|| !links.failures().is_empty()).await;
+    fs::write(&certificate, proper).unwrap();
+    zero.connected(&[ALICE]).await;
 }
 
 #[tokio::test]
@@ -72,11 +120,13 @@ async fn the_renewal_of_a_dialled_replica_is_seen_when_its_next_day_begins() {
     for seconds in [3, 9, 27] {
         let dir = Dir::new(2);
         renew(&dir, &subject, 10, seconds);
-        let (_zero, mut one) = (Node::replica(&dir, 0), Node::replica(&dir, 1));
+        let (mut zero, mut one) = (Node::replica(&dir, 0), Node::replica(&dir, 1));
+        zero.connected(&[R1]).await;
         one.connected(&[R0]).await;
         if one.links.certificate_days()[&R0] == 10 {
             renew(&dir, &subject, 99, HALF_A_DAY);
-            return until(|| one.links.certificate_days() == BTreeMap::from([(R0, 99)])).await;
+            until(|| one.links.certificate_days() == BTreeMap::from([(R0, 99)])).await;
+            return is_undisturbed(&mut zero, &mut one, R1).await;
         }
     }
     panic!("no handshake was in time");
