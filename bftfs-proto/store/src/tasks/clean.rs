@@ -34,6 +34,8 @@ pub(crate) fn clean(shared: &Shared, tier: Tier, mut budget: u64) -> io::Result<
     let mut excess = total.saturating_sub(tolerated);
     let spare = live / SPARE_PART + shared.options.dead_bytes;
     let mut waste = if tier == Tier::Local { total.saturating_sub(live + spare) } else { 0 };
+    // That can wait, so a large removal does not hurry it: a full disk has no room for many copies.
+    let kept_budget = budget.saturating_sub(shared.options.clean_bytes);
     // An object that fails in part would hold up every read that comes near that part.
     let bad = if tier == Tier::Cold { shared.cold().bad_packs() } else { BTreeSet::new() };
     let must_go = |id, pack: &Pack| bad.contains(&id) || is_mixed(shared, pack);
@@ -46,7 +48,8 @@ pub(crate) fn clean(shared: &Shared, tier: Tier, mut budget: u64) -> io::Result<
             budget = 0;
         }
         let is_due = excess > 0 || must_go(id, &pack);
-        let is_waste = |live| waste > 0 && NEARLY_EMPTY_PART * live < pack.sizes.len;
+        let is_waste =
+            |live| waste > 0 && budget > kept_budget && NEARLY_EMPTY_PART * live < pack.sizes.len;
         let is_worth = live == 0 || budget > 0 && (is_due || is_waste(live));
         if visits == 0 || !is_worth {
             continue;

@@ -92,3 +92,23 @@ fn cleaning_moves_little_for_a_file_that_is_overwritten_at_random() {
         assert!(percent <= most, "{percent} % beside {resting} blocks");
     }
 }
+
+/// Users remove files when the disk is nearly full, and a pack is deleted only after its round.
+#[test]
+fn a_large_removal_is_cleaned_early_in_rounds_that_need_little_room() {
+    let mut archive = Archive::new();
+    (0..3).for_each(|file| (0..1000).for_each(|block| archive.put(file, block, BLOCK)));
+    archive.checkpoint();
+    for block in (0..1000).filter(|block| block % 6 != 0) {
+        archive.world.trees[1].remove(&[0, block].map(u64::to_be_bytes).concat());
+    }
+    for _ in 0..12 {
+        let before = archive.moved();
+        archive.checkpoint();
+        let moved = archive.moved() - before;
+        assert!(moved <= options().clean_bytes + 40_000 / 4, "{moved} bytes in one round");
+    }
+    assert!((0..10).any(|_| !archive.store.reclaim().unwrap()));
+    let (used, live) = (archive.store.blocks().report().contents.bytes, archive.world.live());
+    assert!(used * 5 < live * 6, "{used} bytes for {live}");
+}
