@@ -200,6 +200,20 @@ tests:
           - exp_labels: {severity: warning, instance: b, job: bftfs-node, schedule: hourly}
             exp_annotations:
               summary: The replica at b misses a snapshot of hourly
+  # Holds add up.
+  - interval: 1m
+    input_series:
+      - series: bftfs_holds{instance="a"}
+        values: 766+1x3
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: BftfsHoldsNearLimit
+      - eval_time: 2m
+        alertname: BftfsHoldsNearLimit
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations:
+              summary: Of the 1024 holds, 768 are taken
   # A client spends its reservation. All others have none on purpose.
   - interval: 1m
     input_series:

@@ -96,6 +96,11 @@ groups:
           summary: >-
             Client {{ $labels.client }} runs out of {{ $labels.resource }}
             in {{ $labels.directory }}
+      - alert: BftfsHoldsNearLimit
+        expr: max without (instance) (bftfs_holds) >= 768
+        labels: {severity: warning}
+        annotations:
+          summary: Of the 1024 holds, {{ $value }} are taken
       - alert: BftfsReplicaNotReady
         expr: bftfs_ready{job="bftfs-node"} == 0
         for: 5m

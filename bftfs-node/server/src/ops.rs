@@ -80,7 +80,7 @@ impl Operated for Commands {
         measure::process(report, metrics);
         measure::peers(report, metrics);
         measure::capacity(&report.agreed.capacity, metrics);
-        measure::history(&report.agreed.history, metrics);
+        measure::history(&report.agreed, metrics);
         measure::reservations(&report.agreed, metrics);
     }
 

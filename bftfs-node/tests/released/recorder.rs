@@ -130,6 +130,7 @@ fn stream() -> String {
     script.first_scene("administrators raise the level", (LEVEL_1, 1), levels::raise);
     scenes_of_level_3(&mut script);
     scenes_of_level_4(&mut script);
+    script.first_scene("closing and expiry", (id(), 1), retention::closing);
     assert!(script.surprises.is_empty(), "scenes miss their rules: {:#?}", script.surprises);
     script.text
 }

@@ -8,13 +8,14 @@
 //!   the grace of new files, `holds` holds and erasure, and `questions` what others can ask.
 //! - `authors` records who has added each byte there, and `reservations` keeps room for them.
 //! - `room` keeps snapshots within the quota, the memory and the disks.
-//! - `age` is the clock by which periods end.
+//! - `age` is the clock by which periods end, and `expired` finds the files whose period has.
 //!
 //! Without any of these the state has no record of this module. Reading and writing its records
 //! for an operation on files takes no steps, because holders of delegations know none of them.
 
 pub(crate) mod age;
 pub(crate) mod authors;
+mod expired;
 pub(crate) mod gathering;
 mod holds;
 pub(crate) mod keys;
@@ -41,7 +42,7 @@ use crate::state::{Reader, Writer};
 
 pub use self::age::{FOR_EVER, MARGIN_SECS};
 pub use self::authors::AUTHOR_RUNS_PAGE;
-pub use self::holds::{HOLDS_MAX, PATH_BYTES_MAX, PATH_NAMES_MAX};
+pub use self::holds::{HOLDS_MAX, PATH_BYTES_MAX, PATH_NAMES_MAX, holds_taken};
 pub use self::reservations::{BALANCE_MAX, RESERVATIONS_MAX, reservations};
 pub use self::retention::RETAINED_MAX;
 pub use self::schedules::{
@@ -55,7 +56,7 @@ pub use self::terms::{GRACE_SECS_MAX, HOLE_BYTES_MAX};
 pub use crate::files::xattr::RETENTION_XATTR;
 pub use crate::operation::{
     AuthorRun, Balance, History, HistoryChange, HistoryQuestion, LegalHold, Reservation,
-    RetainedDirectory, Retention, RetentionTerms, Schedule, SnapshotInfo,
+    RetainedDirectory, Retention, RetentionTerms, Schedule, Searched, SnapshotInfo,
 };
 
 /// The record that exists while there is a snapshot, its garbage, a schedule or a retained
@@ -150,6 +151,7 @@ impl Writer<'_> {
             HistoryChange::Hold { ref path } => self.begin_hold(path),
             HistoryChange::Release { ref path } => self.end_hold(path),
             HistoryChange::Erase { ref path, ino } => self.erase(path, ino),
+            HistoryChange::Close { ref path } => self.close_path(path, request),
         }
     }
 

@@ -29,7 +29,7 @@ pub use authors::AuthorRun;
 pub use clients::{IdRange, RANGES_MAX, RegisteredClient, Rule};
 pub use history::{
     History, HistoryChange, HistoryQuestion, LegalHold, RetainedDirectory, Retention,
-    RetentionTerms, Schedule, SnapshotInfo,
+    RetentionTerms, Schedule, Searched, SnapshotInfo,
 };
 pub use reply::{AdminLogEntry, AdminRequest, Capacity, DirectoryEntry, Outcome, Response};
 pub use requests::{EndedRequest, Ending};

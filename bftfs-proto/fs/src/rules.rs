@@ -470,6 +470,7 @@ impl Admitted {
             | Response::Reservations(_)
             | Response::AllRequests { .. }
             | Response::Paths(_)
+            | Response::Expired(_)
             | Response::Replayed { .. } => {}
         }
         outcome

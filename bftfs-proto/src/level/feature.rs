@@ -73,6 +73,7 @@ features! {
     4 UnguardedLog "The changes of administrators are logged also if the cluster is not guarded.",
     5 LongPaths "Administrators can hold and erase a path of more than 4095 bytes.",
     5 ShownBalances "statfs shows a client its reservation, and those of others as used.",
+    5 CountedRuns "A snapshot does not record the absence of later runs of authors.",
     // Storage.
     3 DiskFormat5 "A data directory has format 5, which release 0.2.0 refuses.",
     3 RecordedMemory "A checkpoint records the memory that the keys of the service take.",

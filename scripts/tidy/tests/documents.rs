@@ -25,7 +25,7 @@ pub(crate) fn missing_names(files: &[Text]) -> Vec<String> {
 /// Options in documents that no source has, as text or as a field of a command line.
 pub(crate) fn missing_options(files: &[Text]) -> Vec<String> {
     /// Of docker, git, rsync, rclone and getfattr.
-    const FOREIGN: [&str; 11] = [
+    const FOREIGN: [&str; 13] = [
         "no-super",
         "no-o",
         "cap-add",
@@ -34,6 +34,8 @@ pub(crate) fn missing_options(files: &[Text]) -> Vec<String> {
         "short",
         "append-verify",
         "only-values",
+        "absolute-names",
+        "files-only",
         "chmod",
         "no-implied-dirs",
         "no-unicode-normalization",

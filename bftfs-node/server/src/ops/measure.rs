@@ -7,7 +7,6 @@ use bftfs_ops::metrics::Metrics;
 use bftfs_store::ColdEncryption;
 
 use super::report::{Agreed, StatusReport};
-use crate::history::HistoryReport;
 use crate::reservations::ReservationReport;
 
 /// Reasons for a suspicion. Their counters begin at zero, or `increase` would miss the first one.
@@ -167,7 +166,8 @@ pub(super) fn capacity(capacity: &Capacity, metrics: &mut Metrics) {
 }
 
 /// Snapshots and retained directories.
-pub(super) fn history(history: &HistoryReport, metrics: &mut Metrics) {
+pub(super) fn history(Agreed { history, holds, .. }: &Agreed, metrics: &mut Metrics) {
+    metrics.gauge("holds", "Holds that exist, of at most 1024", &[], number(*holds as u64));
     metrics.gauge("snapshots", "Snapshots that exist", &[], number(history.snapshots as u64));
     let help = "What snapshots take of the capacity";
     metrics.gauge("snapshot_bytes", help, &[], number(history.bytes));

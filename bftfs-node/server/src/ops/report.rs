@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
-use bftfs_fs::history::{history, reservations};
+use bftfs_fs::history::{history, holds_taken, reservations};
 use bftfs_fs::policy::DiskReport;
 use bftfs_fs::{Capacity, DiskSpace, agreed_capacity, approvals, registry, reported_disk};
 use bftfs_host::CheckpointRequests;
@@ -141,6 +141,7 @@ pub(crate) struct Agreed {
     /// Requests of administrators that wait for others.
     waiting_approvals: usize,
     pub(super) history: HistoryReport,
+    pub(super) holds: usize,
     pub(super) reservations: Vec<ReservationReport>,
 }
 
@@ -169,6 +170,7 @@ impl Agreed {
             capacity: agreed_capacity(tree),
             waiting_approvals: approvals::waiting(tree, now),
             history: HistoryReport::new(&history, now),
+            holds: holds_taken(tree),
         }
     }
 
@@ -232,6 +234,7 @@ impl StatusReport {
             used_percent: self.agreed.used_percent(),
             waiting_approvals: self.agreed.waiting_approvals,
             late_schedules: late.map(|schedule| schedule.name.clone()).collect(),
+            holds: self.agreed.holds,
             low_reservations: low.map(ReservationReport::title).collect(),
             snapshots_stop_delegations: self.agreed.history.stops_delegations,
         };

@@ -2,6 +2,7 @@
 //! done? The command `status`, the page and the metrics all show this one answer.
 
 use bftfs_fs::DiskSpace;
+use bftfs_fs::history::HOLDS_MAX;
 use bftfs_net::identity::RENEWAL_DAYS;
 use bftfs_net::input::printable;
 use bftfs_proto::config::quorum;
@@ -89,6 +90,7 @@ pub(crate) struct Facts {
     pub(crate) used_percent: u64,
     pub(crate) waiting_approvals: usize,
     pub(crate) late_schedules: Vec<String>,
+    pub(crate) holds: usize,
     pub(crate) low_reservations: Vec<String>,
     pub(crate) snapshots_stop_delegations: bool,
 }
@@ -228,6 +230,12 @@ impl Facts {
             }),
             (asked > 0).then(|| "a change waits for approval: `bftfs-node admin approvals`".into()),
             self.snapshots_stop_delegations.then(|| NO_DELEGATIONS.into()),
+            (self.holds >= HOLDS_MAX / 4 * 3).then(|| {
+                format!(
+                    "{} of {HOLDS_MAX} holds are taken: `bftfs-node admin retained`",
+                    self.holds
+                )
+            }),
         ];
         let late = self.late_schedules.iter().map(|name| {
             format!(
@@ -292,6 +300,12 @@ mod tests {
         let seat = |id| Seat { trouble: troubles.get(id).cloned(), disk: DiskSpace::Enough };
         let heard = n - troubles.iter().filter(|trouble| **trouble == Trouble::Down).count();
         Facts { seats: (0..n).map(seat).collect(), heard, ..Facts::default() }
+    }
+
+    #[test]
+    fn holds_are_named_when_a_quarter_is_left() {
+        let advice = |holds| Facts { holds, ..cluster(4, &[]) }.verdict().advice.concat();
+        assert!(advice(767).is_empty() && advice(768).starts_with("768 of 1024 holds"));
     }
 
     #[test]

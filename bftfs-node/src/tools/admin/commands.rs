@@ -10,6 +10,7 @@ mod clients;
 mod copies;
 mod diff;
 pub(crate) mod dispatch;
+mod expired;
 mod guard;
 mod handout;
 mod history;

@@ -123,6 +123,13 @@ impl Reference {
         Ok(())
     }
 
+    pub(crate) fn close_path(&mut self, path: &Bytes) -> Result<(), Errno> {
+        let closed = self.follow(path)?.2;
+        let below = self.files.keys().copied().filter(|it| self.leads_to(closed, *it));
+        below.collect::<Vec<_>>().into_iter().for_each(|it| self.at(it).term.grace = None);
+        Ok(())
+    }
+
     pub(crate) fn erase(
         &mut self,
         at: Circumstances<'_>,

@@ -113,6 +113,7 @@ impl Reference {
             }
             HistoryChange::Hold { path } => self.set_hold(path, true)?,
             HistoryChange::Release { path } => self.set_hold(path, false)?,
+            HistoryChange::Close { path } => self.close_path(path)?,
             HistoryChange::Erase { path, ino } => self.erase(at, path, *ino)?,
             HistoryChange::Reserve { name, client, balance } => {
                 self.reserve(name, client.map(|id| id.0), *balance)?;

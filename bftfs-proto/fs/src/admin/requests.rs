@@ -75,6 +75,11 @@ fn key(administrator: ClientId) -> [u8; 9] {
     layout::one(table::APPROVALS, administrator.0.into())
 }
 
+/// Closings are routine. They get only the room that other requests leave.
+fn is_closing(request: &AdminRequest) -> bool {
+    matches!(request.change, Operation::ChangeHistory(HistoryChange::Close { .. }))
+}
+
 /// Counts requests against the limits.
 #[derive(Default)]
 struct Room(BTreeMap<ClientId, (usize, usize)>);
@@ -154,7 +159,8 @@ impl Requests {
         let mut room = Room::default();
         self.ended.retain(|it| approved_level(&it.request).is_none_or(|asked| asked > level));
         self.ended.reverse();
-        self.ended.retain(|it| room.takes(&it.request));
+        self.ended.retain(|it| is_closing(&it.request) || room.takes(&it.request));
+        self.ended.retain(|it| !is_closing(&it.request) || room.takes(&it.request));
         self.ended.reverse();
     }
 
@@ -209,12 +215,18 @@ impl Requests {
         {
             return Err(Errno::EAGAIN);
         }
-        if !fit(self.waiting.iter().filter(|it| !gives_way(it)).chain([&new])) {
+        let yields = |it: &AdminRequest| is_own(it) && is_closing(it) && !is_closing(&new);
+        if !fit(self.waiting.iter().filter(|it| !gives_way(it) && !yields(it)).chain([&new])) {
             return Err(Errno::E2BIG);
         }
         self.remove(|it| is_own(it) && it.change == new.change);
         self.ended.retain(|it| !gives_way(&it.request));
         self.end(Ending::Replaced, now, gives_way);
+        while !fit(self.waiting.iter().chain([&new]))
+            && let Some(oldest) = self.waiting.iter().find(|it| yields(it)).cloned()
+        {
+            self.end(Ending::Displaced, now, |it| *it == oldest);
+        }
         self.waiting.push(new);
         Ok(Tally::Waits { asked, needed })
     }
@@ -272,6 +284,8 @@ enum Subject<'a> {
     Path(&'a [u8]),
     Reservation(&'a [u8], Option<ClientId>),
     Restore,
+    /// Not [`Self::Path`], or it would end the request for a hold.
+    Closing(&'a [u8]),
 }
 
 impl<'a> Subject<'a> {
@@ -285,13 +299,17 @@ impl<'a> Subject<'a> {
             C::Hold { path } | C::Release { path } | C::Erase { path, .. } => Self::Path(path),
             C::Reserve { name, client, .. } => Self::Reservation(name, *client),
             C::Restored { .. } => Self::Restore,
+            C::Close { path } => Self::Closing(path),
         }
     }
 }
 
 impl Reader<'_> {
-    pub(crate) fn all_requests(&self) -> Response {
-        let Requests { waiting, ended } = Requests::load(self.tree);
+    /// Those that a program of this level can decode.
+    pub(crate) fn all_requests(&self, level: u32) -> Response {
+        let Requests { mut waiting, mut ended } = Requests::load(self.tree);
+        waiting.retain(|it| it.change.level() <= level);
+        ended.retain(|it| it.request.change.level() <= level);
         Response::AllRequests { needed: head(self.tree).needed, requests: waiting, ended }
     }
 }

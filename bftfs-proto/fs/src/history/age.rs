@@ -25,7 +25,7 @@ pub(crate) const fn secs(time: Wall) -> u64 {
 /// The age at an agreed time, both in seconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Age {
-    secs: u64,
+    pub(super) secs: u64,
     pub(crate) time: u64,
 }
 

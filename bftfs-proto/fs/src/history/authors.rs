@@ -104,7 +104,14 @@ impl Writer<'_> {
                 return;
             }
             earlier = last.earlier + 1;
-            self.set_record(&keys::run(ino, earlier), &AuthorRun { end: size, ..last.run });
+            let (key, ended) = (keys::run(ino, earlier), AuthorRun { end: size, ..last.run });
+            // A snapshot reads only the runs that it counts, so it needs no record of an absence.
+            // A record that a rewrite has left here may still be counted by one.
+            if has(self.tree, Feature::CountedRuns) && !self.tree.contains(&key) {
+                layout::store(self.tree, &key, &ended);
+            } else {
+                self.set_record(&key, &ended);
+            }
         }
         self.set_record(&keys::run(ino, 0), &LastRun { earlier, run });
     }

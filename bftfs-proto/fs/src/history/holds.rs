@@ -1,16 +1,19 @@
 //! Holds and erasure: administrators make one path stay longer than its period, or go earlier.
 //!
 //! A hold is one record, however much lies below it. A file finds the holds above it through the
-//! index of names, which the first hold of a directory starts.
+//! index of names, which the first hold of a directory starts. A closing ends graces as the release
+//! of a hold does (decision 0061).
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
+use bftfs_state::Tree;
 use bytes::Bytes;
 
 use super::retention::{self, permit};
 use super::terms::Terms;
 use super::{HistoryChange, LegalHold, keys};
+use crate::admin::requests::Tally;
 use crate::attributes::{Ino, ROOT};
 use crate::errno::Errno;
 use crate::layout::{self, Dentry, Inode, TARGET_BYTES_MAX, table};
@@ -36,6 +39,12 @@ pub(super) struct Place<'a> {
     parent: Ino,
     name: &'a [u8],
     pub(super) dentry: Dentry,
+}
+
+/// How many of the [`HOLDS_MAX`] holds exist.
+#[must_use]
+pub fn holds_taken(tree: &Tree) -> usize {
+    tree.prefix(keys::HOLDS).count()
 }
 
 fn shortened(path: &Bytes) -> Bytes {
@@ -70,7 +79,7 @@ impl Reader<'_> {
         self.was_held_since(ino, top, u64::MAX)
     }
 
-    /// The same, also for holds that were released after this turn had begun.
+    /// The same, also for releases and closings after this turn had begun.
     pub(super) fn was_held_since(&self, ino: Ino, top: Ino, turn: u64) -> bool {
         let tree = self.tree;
         let has_holds = tree.uncounted(|| tree.prefix(&keys::holds(top)).next().is_some());
@@ -136,22 +145,28 @@ impl Writer<'_> {
         self.ask_and_log(&with(path.clone()), &with(shortened(path)))
     }
 
-    pub(super) fn begin_hold(&mut self, path: &Bytes) -> Outcome {
-        let Place { top, dentry: Dentry { ino, .. }, .. } = self.reader().place(path)?;
-        if self.tree.contains(&keys::hold(top, ino)) {
-            return Ok(Response::Done);
-        }
-        if self.tree.prefix(keys::HOLDS).count() >= HOLDS_MAX {
-            return Err(Errno::ERANGE);
-        }
-        let change = Operation::ChangeHistory(HistoryChange::Hold { path: path.clone() });
+    /// EBUSY until the files below a directory can find it.
+    fn index_for(&mut self, ino: Ino, change: &Operation) -> Result<(), Errno> {
         // The index stays for good, so a mere request must not start it.
-        if self.is_last_request(&change) && self.reader().inode(ino)?.is_directory() {
+        if self.is_last_request(change) && self.reader().inode(ino)?.is_directory() {
             self.start_index();
             if !self.reader().is_indexed() {
                 return Err(Errno::EBUSY);
             }
         }
+        Ok(())
+    }
+
+    pub(super) fn begin_hold(&mut self, path: &Bytes) -> Outcome {
+        let Place { top, dentry: Dentry { ino, .. }, .. } = self.reader().place(path)?;
+        if self.tree.contains(&keys::hold(top, ino)) {
+            return Ok(Response::Done);
+        }
+        if holds_taken(self.tree) >= HOLDS_MAX {
+            return Err(Errno::ERANGE);
+        }
+        let change = Operation::ChangeHistory(HistoryChange::Hold { path: path.clone() });
+        self.index_for(ino, &change)?;
         if let Some(answer) = self.ask_about(path, |path| HistoryChange::Hold { path })? {
             return Ok(answer);
         }
@@ -169,12 +184,26 @@ impl Writer<'_> {
             return Ok(answer);
         }
         self.tree.remove(&keys::hold(top, ino));
-        // No grace below it comes back.
+        Ok(self.end_graces(ino, top))
+    }
+
+    /// Closings are routine, and would push all else out of the log.
+    pub(super) fn close_path(&mut self, path: &Bytes, request: &Operation) -> Outcome {
+        let Place { top, dentry: Dentry { ino, .. }, .. } = self.reader().place(path)?;
+        self.index_for(ino, request)?;
+        Ok(match self.count_request(request)? {
+            Tally::Enough(_) => self.end_graces(ino, top),
+            Tally::Waits { asked, needed } => Response::Requested { asked, needed },
+        })
+    }
+
+    /// Nothing that is at or below this file now has a grace again.
+    fn end_graces(&mut self, ino: Ino, top: Ino) -> Response {
         let terms = Terms::of(self.tree, top);
         let turn = terms.turn.saturating_add(1);
         Terms { turn, ..terms }.save(self.tree, top);
         layout::store(self.tree, &keys::released(ino), &turn);
-        Ok(Response::Done)
+        Response::Done
     }
 
     pub(super) fn erase(&mut self, path: &Bytes, ino: Ino) -> Outcome {

@@ -6,7 +6,7 @@
 //!            28 0 !number             Taken: a snapshot
 //!            28 1 name                Schedule
 //!            28 2 top                 RetainedDirectory
-//!            28 3 top                 Terms, if it ever had any or a hold
+//!            28 3 top                 Terms, if it ever had any, a hold or a closing
 //!            28 4 top ino             LegalHold
 //! past       29 key 0 number present  the value that the key had in that snapshot, if present
 //! kept       30 number !table rest    empty: there is such a past record
@@ -16,7 +16,7 @@
 //! makers     35 0 session             empty: it has made append-only files, and has not ended
 //! making     35 ino                   Making: what the maker of a retained file may still do
 //!            35 ino 0                 empty: this file from O_TMPFILE is frozen when it is linked
-//!            35 ino 1                 the turn of the terms that began when its hold was released
+//!            35 ino 1                 the turn that began with its last release or closing
 //! authors    37 ino 0                 LastRun: who has added the last bytes of a retained file
 //!            37 ino number            AuthorRun: an earlier one, counted from 1
 //! reserved   38                       the bytes, inodes and memory that all reservations have left

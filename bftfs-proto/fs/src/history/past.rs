@@ -3,7 +3,8 @@
 //! 1. Before the first change of a key after the newest snapshot, its value or its absence is kept
 //!    under the number of that snapshot.
 //! 2. A snapshot reads the first past record from its number on, or else the live one.
-//! 3. The absence of an inode stands for all its records, so a new file adds few.
+//! 3. The absence of an inode stands for all its records, so a new file adds few. From
+//!    level 5, the absence of a run of authors is not kept either (`authors.rs`).
 //! 4. An absence that is followed by an absence is dropped, so a temporary file leaves none.
 //! 5. A record of a removed snapshot goes to the one before, if that reads it.
 //!

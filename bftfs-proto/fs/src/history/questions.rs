@@ -50,7 +50,11 @@ impl Reader<'_> {
             }
             HistoryQuestion::Authors { ino, snapshot, skip } => self.authors(ino, snapshot, skip),
             HistoryQuestion::Reservations => Ok(Response::Reservations(super::reservations(tree))),
-            HistoryQuestion::Requests => Ok(self.all_requests()),
+            HistoryQuestion::Requests => Ok(self.all_requests(question.level())),
+            HistoryQuestion::RequestsUpTo(level) => Ok(self.all_requests(level)),
+            HistoryQuestion::Expired { directory, after, older_than_secs } => {
+                self.expired(directory, after, older_than_secs)
+            }
             HistoryQuestion::Paths { ref directories } => self.paths_of(directories),
             HistoryQuestion::Awaited => Ok(Response::Found(gathering::awaited(tree))),
         }

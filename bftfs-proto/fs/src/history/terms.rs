@@ -26,8 +26,8 @@ pub const HOLE_BYTES_MAX: u64 = 1 << 30;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Terms {
     pub(crate) options: RetentionTerms,
-    /// Counts restores and releases of holds. It tells which files were made before one, as no time
-    /// can: that may go back in a restore.
+    /// Counts restores, closings and releases of holds. It tells which files were made before one,
+    /// as no time can: that may go back in a restore.
     pub(super) turn: u64,
     /// The turn that began with the last restore.
     pub(super) restored: u64,

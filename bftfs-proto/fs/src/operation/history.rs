@@ -104,6 +104,12 @@ pub enum HistoryChange {
         /// The digest of the backup.
         backup: Digest,
     },
+    /// Ends the grace of a file, or of all that is below a directory now. No hold changes, and the
+    /// log gets no entry. EBUSY as for [`Self::Hold`].
+    Close {
+        /// See [`HistoryQuestion::Find`].
+        path: Bytes,
+    },
 }
 
 /// What administrators can ask beyond [`History`].
@@ -138,13 +144,38 @@ pub enum HistoryQuestion {
     },
     /// Returns [`crate::Response::Reservations`].
     Reservations,
-    /// Returns [`crate::Response::AllRequests`].
+    /// Returns [`crate::Response::AllRequests`], without changes that level 4 lacks.
     Requests,
     /// Returns [`crate::Response::Paths`]. No delegation is recalled, and the search is bounded.
     Paths {
         /// At most [`crate::registry::PATHS_MAX`], or EINVAL.
         directories: Vec<Ino>,
     },
+    /// As [`Self::Requests`], with the changes that a program of this level can decode.
+    RequestsUpTo(u32),
+    /// Returns [`crate::Response::Expired`]. EACCES unless the client may act as root.
+    Expired {
+        /// Where the search begins and ends.
+        directory: Ino,
+        /// The cookie of its last name that was dealt with, or 0.
+        after: u64,
+        /// A period that must have passed too, beside that of the retained directory.
+        older_than_secs: u64,
+    },
+}
+
+/// A name that the search for expired files has met.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Searched {
+    /// Its position in its directory.
+    pub cookie: u64,
+    /// Its file.
+    pub ino: Ino,
+    /// The name.
+    pub name: Bytes,
+    /// It is old enough, not held, and in nobody's grace. That says nothing of the names below it.
+    pub is_expired: bool,
 }
 
 /// What holds in retained directories beside their periods.

@@ -14,7 +14,7 @@ use crate::errno::Errno;
 
 use super::{
     AuthorRun, EndedRequest, History, Lock, Operation, RegisteredClient, Reservation, Retention,
-    Rule,
+    Rule, Searched,
 };
 
 /// The result of a call.
@@ -228,6 +228,10 @@ pub enum Response {
     },
     /// The path of each directory without the first `/`, if it was found.
     Paths(Vec<Option<Bytes>>),
+    /// A part of a search, depth first. Each name is followed by those below it, and then by
+    /// `None`. So is the directory of the question. If a `None` is missing, ask again for the
+    /// deepest name that lacks it.
+    Expired(Vec<Option<Searched>>),
 }
 
 /// A change that administrators have made.

@@ -31,4 +31,6 @@ pub enum Ending {
     Administrators,
     /// The cluster began again from a backup.
     Restored,
+    /// It was a closing, and its administrator needed the room for another kind of request.
+    Displaced,
 }

@@ -176,12 +176,13 @@ impl HistoryChange {
             | Self::Restored { .. }
             | Self::Release { .. }
             | Self::Erase { .. } => 4,
+            Self::Close { .. } => 5,
         }
     }
 }
 
 impl HistoryQuestion {
-    const fn level(&self) -> u32 {
+    pub(crate) const fn level(&self) -> u32 {
         match self {
             Self::Retention
             | Self::Find { .. }
@@ -191,6 +192,7 @@ impl HistoryQuestion {
             | Self::Requests
             | Self::Paths { .. }
             | Self::Awaited => 4,
+            Self::RequestsUpTo(_) | Self::Expired { .. } => 5,
         }
     }
 }

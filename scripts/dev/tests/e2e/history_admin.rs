@@ -125,6 +125,7 @@ fn the_status_and_the_metrics_show_a_schedule_its_first_snapshot_and_retention()
         assert_eq!((audit.uid(), audit.gid()), (104, 0));
         let retained = json!({ "name": "audit", "period": "7y", "period_secs": 7 * 366 * 86_400 });
         assert_eq!(json_of(lab, "retained")?, json!({ "retained": [retained] }));
+        run(lab, "hold audit")?;
         run(lab, "snapshot schedule yearly --every 1y --keep 2y")?;
         await_status(lab, "snapshots", 1)?;
 
@@ -133,6 +134,7 @@ fn the_status_and_the_metrics_show_a_schedule_its_first_snapshot_and_retention()
         let metrics = [
             "\nbftfs_snapshots 1",
             "\nbftfs_retained_directories 1",
+            "\nbftfs_holds 1",
             "\nbftfs_snapshot_schedule_late{schedule=\"yearly\"} 0",
         ];
         has(&http.metrics()?, &metrics);
@@ -149,14 +151,14 @@ fn a_log_spends_its_reservation_and_names_its_author() {
     with_cluster(1, |lab| {
         let http = Http::serve(lab)?;
         run(lab, "retain a\"b --for 7y")?;
-        run(lab, "reserve a\"b --client dev --bytes 1000")?;
+        has(&run(lab, "reserve a\"b --client dev --bytes 1000")?, &["--memory in 0 days"]);
         let mount = lab.mount("mnt", MountMode::Strict)?;
         let mut log = fs::File::create(mount.point().join("a\"b/x y\n"))?;
         run(lab, "snapshot take empty")?;
-        log.write_all(&[1; 400])?;
+        log.write_all(&[1; 480])?;
         assert_eq!(log.write(&[1; 600]).map_err(|it| it.kind()), Err(io::ErrorKind::StorageFull));
 
-        has(&run(lab, "authors a\"b")?, &["\n/a\"b/x\\x20y\\x0a 0 400 wrote ", "Z dev\n"]);
+        has(&run(lab, "authors a\"b")?, &["\n/a\"b/x\\x20y\\x0a 0 480 wrote ", "Z dev\n"]);
         let made = json_of(lab, "authors a\"b --snapshot empty")?;
         ensure!(made["action"] == "made" && made["client"]["name"] == "dev", "{made}");
         for (line, status, why) in [
@@ -370,6 +372,25 @@ fn a_set_without_a_change_withdraws_nothing() {
         fails recorded admin set dev --read-only
         admin set dev; admin set dev --out dev.toml; [[ -s dev.toml ]]
         [[ $(admin approvals) == *read-only* ]]
+        "#,
+    );
+}
+
+#[test]
+fn closings_wait_beside_a_hold_and_are_approved_together() {
+    on_a_mount(
+        r#"
+        admin retain cases --for 7y --grace 1h; mkdir m/cases/17; touch m/cases/{17/f,g}
+        ln -s 17 m/cases/link; fails 'symbolic link' admin close cases/link
+        fails 'there is no' admin close cases/none
+        admin set dev --admin; admin approvals 2
+        fails recorded admin hold cases/17
+        for name in 17 g; do fails recorded admin close cases/$name; done
+        says() { getfattr -n system.bftfs.retention m/cases/{17/f,g}; }
+        [[ $(says) == *grace=*grace=* ]]
+        who=dev; said=$(admin approvals); [[ $said == *'close "/cases/17"'*'all 3 requests'* ]]
+        admin approve "${said##* }" | grep '3 of 3 changes are made'
+        [[ $(says) != *grace=* && $(admin log) != *close* ]]
         "#,
     );
 }

@@ -82,6 +82,11 @@ fn rclone_hides_names_and_contents_from_replicas_but_not_from_an_auditor() {
 }
 
 #[test]
+fn only_expired_files_are_removed() {
+    follow("expired", 0);
+}
+
+#[test]
 fn tar_and_sqlite_keep_all_changes() {
     follow("data", 0);
 }

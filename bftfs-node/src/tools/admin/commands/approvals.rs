@@ -215,6 +215,8 @@ fn agree(
         level::raise_level(session, level, as_json)
     } else if let Operation::ChangeHistory(HistoryChange::Hold { path }) = change {
         retention::hold(session, path.clone())
+    } else if let Operation::ChangeHistory(HistoryChange::Close { path }) = change {
+        retention::close(session, path.clone())
     } else if let Operation::ChangeHistory(HistoryChange::Erase { path, ino }) = change {
         retention::erase(session, path, Some(*ino))
     } else if let Operation::ChangeHistory(change) = change {

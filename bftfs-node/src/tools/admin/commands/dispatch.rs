@@ -13,8 +13,8 @@ use super::capacity::capacity;
 use super::change::Requested;
 use super::history::change_history;
 use super::{
-    approvals, arguments, authors, clients, guard, history, level, receipt, replicas, reservations,
-    retention,
+    approvals, arguments, authors, clients, expired, guard, history, level, receipt, replicas,
+    reservations, retention,
 };
 use crate::tools::admin::connection::Session;
 use crate::tools::admin::connection::requests::SEE;
@@ -148,6 +148,11 @@ enum Command {
     /// Remove a retained file or empty directory before its period has passed, and name the
     /// snapshots and links that still have it. This needs the approvals
     Erase(arguments::RetainedPath),
+    /// End the grace of a retained file, or of all that is below a directory now. They still
+    /// expire, and later files get their grace. This needs the approvals
+    Close(arguments::RetainedPath),
+    /// List what has expired below a directory, names before their directory, and remove none
+    Expired(expired::Expired),
 }
 
 /// Runs a command of an administrator.
@@ -185,6 +190,8 @@ pub(crate) fn run(admin: Admin) -> anyhow::Result<ExitCode> {
         Command::Hold(it) => retention::hold(session, it.path),
         Command::Release(it) => change_history(session, &HistoryChange::Release { path: it.path }),
         Command::Erase(it) => retention::erase(session, &it.path, None),
+        Command::Close(it) => retention::close(session, it.path),
+        Command::Expired(it) => expired::expired(session, &it, json),
     };
     session.close();
     match done {

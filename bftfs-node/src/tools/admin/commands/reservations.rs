@@ -20,6 +20,8 @@ const INODES_MIN: i64 = 64;
 const MEMORY_BYTES_MIN: i64 = 64 << 10;
 /// Bytes for each byte of memory, if the cluster has no bound of which to take a share.
 const BYTES_PER_MEMORY: i64 = 64;
+/// What the authors of a log take in a day, with a run for each minute.
+const LOG_MEMORY_BYTES: i64 = 120_000;
 
 #[derive(Args)]
 pub(super) struct Reserve {
@@ -65,6 +67,10 @@ pub(super) fn reserve(session: &Session, reserve: Reserve) -> anyhow::Result<()>
             memory_bytes: reserve.memory.unwrap_or(share.memory_bytes),
             ..share
         });
+    let default = balance.filter(|it| it.bytes > 0 && reserve.memory.is_none());
+    if let Some(days @ 0..366) = default.map(|it| it.memory_bytes / LOG_MEMORY_BYTES) {
+        eprintln!("warning: a busy log uses up the default of --memory in {days} days");
+    }
     change_history(session, &HistoryChange::Reserve { name: reserve.directory, client, balance })
 }
 

@@ -1,4 +1,4 @@
-//! `bftfs-node admin retain`, `retained`, `hold` and `erase`.
+//! `bftfs-node admin retain`, `retained`, `hold`, `close` and `erase`.
 
 use anyhow::{Context as _, bail};
 use bftfs_fs::history::{HistoryChange, HistoryQuestion};
@@ -48,7 +48,13 @@ pub(super) fn hold(session: &Session, path: Bytes) -> anyhow::Result<()> {
     change_history(session, &HistoryChange::Hold { path })
 }
 
-fn found(session: &Session, path: &Bytes) -> anyhow::Result<Attributes> {
+pub(super) fn close(session: &Session, path: Bytes) -> anyhow::Result<()> {
+    let file = found(session, &path)?;
+    refuse_link(&file, &[b"/", &path[..]].concat()).context("nothing was changed")?;
+    change_history(session, &HistoryChange::Close { path })
+}
+
+pub(super) fn found(session: &Session, path: &Bytes) -> anyhow::Result<Attributes> {
     match session.send(Operation::AskHistory(HistoryQuestion::Find { path: path.clone() }))? {
         Ok(Response::Attributes(file)) => Ok(file),
         Err(Errno::EPERM) => bail!(NO_ADMINISTRATOR),

@@ -6,7 +6,7 @@ use anyhow::bail;
 use bftfs_fs::approvals::Ending;
 use bftfs_fs::history::HistoryQuestion;
 use bftfs_fs::{
-    AdminLogEntry, AdminRequest, Errno, Operation, RegisteredClient, Response, Rule, Time,
+    AdminLogEntry, AdminRequest, Errno, LEVEL, Operation, RegisteredClient, Response, Rule, Time,
     approved_level,
 };
 use bftfs_net::Clock;
@@ -38,6 +38,7 @@ impl Ended {
                 ("administrators", "an administrator or the number of approvals was changed")
             }
             Ending::Restored => ("restored", "the backup of that time was restored"),
+            Ending::Displaced => ("displaced", "a request of another kind needed its place"),
             _ => ("unknown", "this program does not know the reason"),
         }
     }
@@ -132,10 +133,12 @@ fn as_meant(mut request: AdminRequest) -> AdminRequest {
 
 impl Session {
     pub(crate) fn requests(&self) -> anyhow::Result<Requests> {
-        let answer = match self.send(Operation::AskHistory(HistoryQuestion::Requests))? {
-            Err(Errno::EOPNOTSUPP) => self.send(Operation::ListRequests)?,
-            answer => answer,
-        };
+        let mut answer = self.send(Operation::AskHistory(HistoryQuestion::RequestsUpTo(LEVEL)))?;
+        for older in [Operation::AskHistory(HistoryQuestion::Requests), Operation::ListRequests] {
+            if answer == Err(Errno::EOPNOTSUPP) {
+                answer = self.send(older)?;
+            }
+        }
         let (needed, requests, ended) = match answer {
             Ok(Response::AllRequests { needed, requests, ended }) => {
                 (needed, requests, Some(ended))

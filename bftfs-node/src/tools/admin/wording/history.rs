@@ -15,6 +15,8 @@ use bftfs_proto::types::{ClientId, Wall};
 pub(crate) const SEE_LIST: &str = "see `bftfs-node admin snapshot list`";
 const SEE_RETAINED: &str = "see `bftfs-node admin retained`";
 const SEE_RESERVED: &str = "see `bftfs-node admin reservations`";
+pub(crate) const NEEDS_LEVEL_5: &str =
+    "this needs a cluster of level 5: upgrade the replicas that `bftfs-node status` names";
 const TOO_EARLY: &str = "--append-only, --grace, holds and erasure need a cluster of level 4: \
                          upgrade the replicas that `bftfs-node status` names";
 
@@ -58,6 +60,7 @@ pub(crate) fn describe(change: &HistoryChange, before: Option<&History>) -> Stri
         HistoryChange::Erase { ref path, ino } => {
             format!("ERASE {} (inode {ino})", quoted_path(path))
         }
+        HistoryChange::Close { ref path } => format!("close {}", quoted_path(path)),
         _ => format!("{change:?}"),
     }
 }
@@ -146,8 +149,12 @@ pub(crate) fn refusal(change: &HistoryChange, errno: Errno, before: &History, mo
         (HistoryChange::Unschedule { name }, Errno::ENOENT) => {
             format!("there is no schedule {name:?}: {SEE_LIST}")
         }
+        (HistoryChange::Close { .. }, Errno::EOPNOTSUPP) => {
+            format!("{NEEDS_LEVEL_5}, or use `hold`")
+        }
         (
             HistoryChange::Hold { path }
+            | HistoryChange::Close { path }
             | HistoryChange::Release { path }
             | HistoryChange::Erase { path, .. },
             _,
@@ -181,7 +188,7 @@ fn refused_retention(path: &str, errno: Errno) -> String {
     }
 }
 
-/// Why a path cannot be held, released or erased.
+/// Why a path cannot be held, closed, released or erased.
 pub(crate) fn refused_path(path: &[u8], errno: Errno) -> String {
     let path = quoted_path(path);
     match errno {

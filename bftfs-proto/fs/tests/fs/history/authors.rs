@@ -68,6 +68,7 @@ fn authors_are_those_of_the_model_beside_graces_holds_and_snapshots() {
                 1 => remove(&[rng.choice(model.snapshots()).unwrap_or(1)]),
                 2 => hold(&format!("a/{name}")),
                 3..6 => release(&format!("a/{name}")),
+                9 => close(&format!("a/{name}")),
                 6..9 => mkdir(parent, name, 0o777),
                 _ => any,
             };
@@ -156,6 +157,62 @@ fn many_runs_are_replaced_at_once_stay_in_snapshots_and_go_with_their_file() {
     host.order_as(ADMIN, &remove(&[snapshot]));
     host.sweep();
     assert_eq!((host.tree.prefix(RUNS).count(), host.kept_bytes()), (2, 0));
+}
+
+/// Appends so many runs of one byte.
+fn add_runs(host: &mut Host, file: Ino, offsets: std::ops::Range<u64>) {
+    for offset in offsets {
+        host.time += 60 * SECOND_NANOS;
+        host.must(write(file, offset, "x"));
+    }
+}
+
+#[test]
+fn from_level_5_a_run_costs_no_more_in_a_snapshot() {
+    let mut host = Host { checked: false, ..host_at(4) };
+    let top = host.retain_with(false, 0);
+    let log = host.ino(create(top, "log", 0o644));
+    add_runs(&mut host, log, 0..1);
+    let (first, snapshot) = (host.runs(log, None), host.take());
+    add_runs(&mut host, log, 1..2);
+    let growth = |host: &mut Host, offsets| {
+        let before = host.kept_bytes();
+        add_runs(host, log, offsets);
+        host.kept_bytes() - before
+    };
+    assert_eq!(growth(&mut host, 2..12), 10 * (64 + 17));
+    (0..4).for_each(|id| host.order_as(replica(id), &Operation::ReportLevel { level: 5 }));
+    assert_eq!(growth(&mut host, 12..22), 0);
+    host.order_as(ADMIN, &erase("a/log", log));
+    host.sweep();
+    assert_eq!((host.runs(log, Some(snapshot)), check(&host.tree)), (first, vec![]));
+    host.order_as(ADMIN, &remove(&[snapshot]));
+    host.sweep();
+    assert_eq!((host.has_keys(RUNS), host.kept_bytes()), (false, 0));
+}
+
+/// A rewrite removes only 256 records. The first snapshot still reads the others in their places.
+#[test]
+fn later_runs_replace_none_that_a_snapshot_counts() {
+    let mut host = unchecked();
+    let top = host.retain_with(false, DAY);
+    let (file, mut seen) = (host.ino(create(top, "f", 0o644)), Vec::new());
+    for runs in [300, 5, 310, 320] {
+        host.must(truncate(file, 0));
+        seen.push((host.runs(file, None), host.take()));
+        add_runs(&mut host, file, 0..runs);
+        seen.push((host.runs(file, None), host.take()));
+    }
+    host.order_as(ADMIN, &erase("a/f", file));
+    while let Some((_, newest)) = seen.last().cloned() {
+        host.sweep();
+        seen.iter().for_each(|(runs, at)| assert_eq!(host.runs(file, Some(*at)), *runs));
+        assert_eq!(check(&host.tree), []);
+        host.order_as(ADMIN, &remove(&[newest]));
+        seen.pop();
+    }
+    host.sweep();
+    assert_eq!((host.has_keys(RUNS), host.kept_bytes()), (false, 0));
 }
 
 #[test]

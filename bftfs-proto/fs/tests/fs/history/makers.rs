@@ -105,7 +105,7 @@ impl Watcher {
 
     fn administer(&mut self, rng: &mut Rng) {
         let Some((path, file)) = rng.choice(self.paths.clone()) else { return };
-        match rng.u8(..16) {
+        match rng.u8(..18) {
             0 => {
                 self.host.begin_anew();
                 // It has also ended the sessions.
@@ -136,6 +136,13 @@ impl Watcher {
                 self.model.close(*session);
                 *session += 3;
                 self.host.session = SessionId(*session);
+            }
+            13 | 14 => {
+                assert!(self.call(ADMIN, &close(&path)));
+                let is_below = |it: &String| format!("{it}/").starts_with(&format!("{path}/"));
+                for (_, file) in self.paths.iter().filter(|(it, _)| is_below(it)) {
+                    self.graces.remove(&file.ino);
+                }
             }
             _ => self.host.time += rng.u64(..40) * SECOND_NANOS,
         }

@@ -226,6 +226,10 @@ pub(super) fn release(path: &str) -> Operation {
     Operation::ChangeHistory(HistoryChange::Release { path: name(path) })
 }
 
+pub(super) fn close(path: &str) -> Operation {
+    Operation::ChangeHistory(HistoryChange::Close { path: name(path) })
+}
+
 pub(super) fn erase(path: &str, ino: Ino) -> Operation {
     Operation::ChangeHistory(HistoryChange::Erase { path: name(path), ino })
 }

@@ -1,6 +1,7 @@
 # shellcheck shell=bash
 PATH=$(dirname "$PAGE")/../scripts:$PATH
-store() { recipe 'cryptcheck'; }
+store() { recipe 'copy 20 secret:20'; }
+check() { recipe 'lsf -R'; }
 fetch() { recipe 'secret:20 fetched'; }
 audit() { recipe 'secret:20 audited'; }
 
@@ -15,7 +16,7 @@ seq -f confidential-%g 100000 >20/large
 touch "20/$(printf %0143d 0)"
 echo composed >20/$'caf\xc3\xa9'
 echo decomposed >20/$'cafe\xcc\x81'
-fails_unmounted cryptcheck
+fails_unmounted 'copy 20 secret:20'
 RCLONE_BWLIMIT=100k start store
 is_under_way() { [[ -n $(find b/secrets -type f -size +60k 2>/dev/null) ]]; }
 await is_under_way
@@ -66,10 +67,22 @@ touch "20/$(printf %0144d 0)"
 fails 'too long' store
 rm "20/$(printf %0144d 0)"
 
-# After the hold, another source of that name replaces nothing. Other directories keep their grace.
-recipe 'admin hold secrets'
+# The check fails until each file is closed, also one that bob has made first.
+close() { recipe 'admin close secrets'; }
+fails 'is not closed' check
+close
+check
+echo twin | tee 20/$'line\nfeed' >20/confidential-directory/twin
+fails 'No such file' check
+rclone --config crypt.conf --crypt-remote b/secrets --no-unicode-normalization copy 20 secret:20
 store
+fails 'is not closed' check
+close
+check
+
+# Another source of that name now replaces nothing. Other directories keep their grace.
 echo other >20/large
+fails differ check
 RCLONE_RETRIES=1 refused store
 rclone --config crypt.conf --crypt-remote a/secrets copy 20/large secret:21
 

@@ -1,6 +1,7 @@
 # shellcheck shell=bash
 store() { recipe '--delete'; }
 remove() { recipe 'rm -rf 17'; }
+close() { recipe 'admin close cases'; }
 audit() { recipe '17.receipt'; }
 keeps_source() { fails "$1" remove && [[ -s 17/sub/receipt ]]; }
 
@@ -39,7 +40,7 @@ done
 through_outage store
 diff -r 17 b/cases/17
 
-# bob can change no file. Nor can alice, once a hold has ended her grace.
+# bob can change no file. Nor can alice, once the closing has ended her grace.
 cannot_change() {
     for file in 17/{sub/receipt,image,empty}; do
         refused tee -a "$1/cases/$file"
@@ -47,9 +48,8 @@ cannot_change() {
     done
 }
 cannot_change b
-keeps_source ''
-recipe 'admin hold cases' 2>said
-grep 'no grace' said
+keeps_source 'is not closed'
+close
 # With a map she is an ordinary user, whom the modes stop first.
 [[ $FIRST_ID ]] || cannot_change a
 chmod u+w a/cases/17/image
@@ -58,19 +58,45 @@ refused tee -a a/cases/17/image
 
 # The source stays while the cluster lacks a file or a byte of it.
 echo late >17/late
-keeps_source 'Only in 17/: late'
-refused store
-recipe '--no-g --inplace'
+keeps_source '17/late: No such file'
+store
+keeps_source '17/late is not closed'
+close
 echo LATE >17/late
 keeps_source 'late differ'
-refused recipe '--no-g --inplace'
+refused store
 echo late >17/late
+
+# bob makes an identical file first, and makes it anew around the closing. Then he leaves an empty
+# file with mode 0, which he could replace between the check and the comparison.
+echo twin | tee 17/twin >b/cases/17/twin
+rm b/cases/17/twin
+close
+cp 17/twin b/cases/17
+keeps_source '17/twin is not closed'
+rm b/cases/17/twin
+python3 -c 'import os; os.open("b/cases/17/twin", os.O_CREAT | os.O_WRONLY, 0)'
+close
+keeps_source '17/twin is not closed'
+rm b/cases/17/twin
+store
+close
 cp -a 17 original
 remove
 [[ ! -e 17 ]]
 diff -r original b/cases/17
 
-# More arrives for the held case, and its first upload is interrupted.
+# More arrives for the closed case.
+mkdir -p 17/next
+echo next >17/next/file
+for_path 17/next --delete
+for_path 17/next 'admin close cases'
+for_path 17/next 'rm -rf 17'
+[[ ! -e 17/next && $(<b/cases/17/next/file) == next ]]
+
+# More arrives once it is held, and its first upload is interrupted.
+admin hold cases/17 2>said
+grep 'no grace' said
 mkdir -p 17/more
 noise 2M >17/more/image
 start with rsync --bwlimit=100 for_path 17/more '--no-g --inplace'
@@ -88,13 +114,27 @@ mkdir 21
 echo cover | tee 21/21 >a/cases/21
 echo proof >21/proof
 sync a/cases/21
-for_path 21 'admin hold cases'
+for_path 21 'admin close cases'
 fails 'Not a directory' for_path 21 'rm -rf 17'
+
+# bob plants links to copies that are not retained, and they are closed with all else.
+mkdir -p 22 23/sub b/elsewhere/sub b/cases/23
+ln -s ../elsewhere/sub b/cases/22
+ln -s ../../elsewhere/sub b/cases/23/sub
+fails 'symbolic link' for_path 22 'admin close cases'
+admin close cases
+for mount in a b; do
+    for case in 22 23; do
+        edit="s,( |cases/)17\b,\1$case,g; s,/a/,/$mount/,g"
+        fails '' bash -c "$(printed 'rm -rf 17' | sed -E "$edit")"
+        [[ -d $case ]]
+    done
+done
 
 # The source is a link to another disk.
 ln -s original 20
 for_path 20 --delete
-for_path 20 'admin hold cases'
+for_path 20 'admin close cases'
 for_path 20 'rm -rf 17'
 [[ ! -L b/cases/20 ]]
 diff -r original b/cases/20

@@ -28,7 +28,7 @@ same 19 restored/19
 
 # The source stays while the archive has its grace.
 remove() { recipe 'rm -rf 19'; }
-fails '' remove
+fails 'is not closed' remove
 
 # The search finds what is not encrypted.
 echo public-text >a/uploads/plain
@@ -45,8 +45,20 @@ for name in $archive $archive.part; do
     rm "$name"
 done
 
+# bob takes the name for a link to a good archive that is not retained, and then for a copy of it.
+bash -c "$(printed 'age -R' | sed 's,to=[^ ]*,to=a/free.age,')"
+rm -f a/uploads/19.tar.age.part
+ln -s ../free.age $archive
+fails 'symbolic link' recipe 'admin close uploads'
+admin close uploads
+fails '' bash -c "$(printed 'rm -rf 19' | sed 's,/a/,/b/,g')"
+admin erase uploads/19.tar.age
+cp a/free.age $archive
+fails 'is not closed' remove
+rm -f $archive
+
 store
-recipe 'admin hold uploads'
+recipe 'admin close uploads'
 echo late >19/late
 refused store
 fails 'Only in 19/: late' remove
