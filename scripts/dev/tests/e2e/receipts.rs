@@ -173,6 +173,34 @@ fn each_name_gets_a_receipt_whatever_the_others_are() {
 }
 
 #[test]
+fn no_name_is_taken_to_have_a_receipt_that_it_lacks() {
+    on_a_mount(
+        r#"
+        mkdir -p m/other m/t/{big,deep,gone,late,quiet}; for it in m/t/*; do echo 1 >$it/a; done
+        truncate -s 4E m/t/{big,gone}/huge; long=$(printf %0255d 0)
+        (cd m/t/deep; mkdir -p $(for _ in {1..17}; do echo -n $long/; done))
+        sync m/t; admin snapshot take first
+        first() { admin receipt first t --each --out $1; }
+        for out in erased reused; do fails ./huge first $out; done
+        fails ./huge first erased
+        mkdir -p cut/first/quiet; fails exists first cut
+        echo 2 >>m/t/late/a; rm -r m/t/{big/huge,deep/$long,gone}; sync m/t
+        admin snapshot schedule day --every 1y --keep 1y
+        until day=$(admin snapshot list | grep -o 'day-[^ ]*Z'); do sleep 0.1; done
+        gets() {
+            admin receipt day t --each --latest 1 --out $1; [[ $(ls $1/$day | xargs) == "$2" ]]
+        }
+        gets erased 'big deep late'
+        gets cut 'big deep late quiet'
+        fails 'another path' admin receipt day other --each --latest 1 --out cut
+        admin snapshot remove first; admin snapshot take first
+        fails 'a new name' first reused
+        gets reused 'big deep late quiet'
+        "#,
+    );
+}
+
+#[test]
 fn a_diff_lists_what_was_added_removed_and_changed() {
     on_a_mount(
         r#"
@@ -228,6 +256,8 @@ mod long {
             echo 2 >>m/t/new/a; next_day; each east; has east new
             [[ -z $(each east) ]]
             each north; diff -r east north
+            # It would read all whenever it finds the snapshot that it missed the day before.
+            mkdir -p brief/.changed; fails 'keep its snapshots for longer' each brief
             # The missing receipt needs no comparison.
             admin snapshot remove ${days[0]}; each west; diff -r east west
 

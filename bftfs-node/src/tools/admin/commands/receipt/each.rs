@@ -13,12 +13,13 @@ use bftfs_fs::history::{History, SnapshotInfo};
 use bftfs_fs::{Attributes, FileType};
 use bytes::Bytes;
 
-use super::reading::Refused;
+use super::reading::{PATH_BYTES_MAX, Refused};
 use super::{Receipt, STATEMENT, publish, shown_path};
 use crate::tools::admin::commands::diff::{compare, has_same_contents};
 use crate::tools::admin::commands::guard::is_restore;
 use crate::tools::admin::connection::past::{Names, Past, directory};
-use crate::tools::admin::connection::walk::{Tree, Walk};
+use crate::tools::admin::connection::walk::{Tree, Visit, Walk};
+use crate::tools::admin::wording::runs::exact_date;
 
 /// The lists of scheduled snapshots, and of named ones. No writer chooses a name beside them.
 const CHANGED: &str = ".changed";
@@ -37,6 +38,11 @@ impl Each<'_> {
         self.receipt.out.join(kind).join(&snapshot.name)
     }
 
+    /// How a list begins. Another snapshot may get the same name later.
+    fn head(&self, snapshot: &SnapshotInfo) -> Vec<u8> {
+        [exact_date(snapshot.time).into_bytes(), self.receipt.path.absolute()].join(&b' ')
+    }
+
     /// One that fails does not keep the others from being made.
     pub(super) fn make(&self, as_json: bool) -> anyhow::Result<()> {
         let Self { receipt, past, age, .. } = *self;
@@ -45,10 +51,8 @@ impl Each<'_> {
         if out.join(STATEMENT).is_file() {
             // It was made without `--each`, and has all names.
             return receipt.check_earlier(&receipt.path, &out);
-        } else if done.exists() {
-            return Ok(());
         } else if !list.join("names").exists() {
-            let text = [vec![receipt.path.absolute()], self.names()?].concat().join(&0);
+            let text = [vec![self.head(past.snapshot)], self.names()?].concat().join(&0);
             publish(&list, Some(&receipt.out), |draft| {
                 fs::write(draft.join("names"), text)?;
                 Ok(fs::File::open(draft.join("names"))?.sync_all()?)
@@ -56,10 +60,16 @@ impl Each<'_> {
         }
         let text = fs::read(list.join("names"))?;
         let mut names = text.split(|&byte| byte == 0);
-        let is_own = names.next() == Some(&receipt.path.absolute());
-        ensure!(is_own, "it has the receipts of another path: give each path its own --out");
+        ensure!(
+            names.next() == Some(&self.head(past.snapshot)),
+            "it has the receipts of another path or snapshot: give each path its own --out, and \
+             each snapshot a new name"
+        );
+        if age.is_some() && done.exists() {
+            return Ok(());
+        }
         // What the tree itself rules out is given up when the snapshot leaves the latest ones.
-        let mut is_done = age.zip(receipt.latest).is_some_and(|(age, it)| age + 1 >= it.into());
+        let mut is_done = age.zip(receipt.latest).is_none_or(|(age, it)| age + 1 >= it.into());
         let mut failed = 0;
         for name in names {
             let path = Names([&receipt.path.0[..], &[Bytes::copy_from_slice(name)]].concat());
@@ -82,11 +92,20 @@ impl Each<'_> {
     fn base(&self) -> anyhow::Result<Option<Past<'_>>> {
         let Some(age) = self.age else { return Ok(None) };
         let Past { session, snapshot: new } = self.past;
-        let has_all = |it: &&SnapshotInfo| self.list(ALL, it).exists();
+        ensure!(session.retention()?.is_some(), "--each with --latest needs a cluster of level 4");
+        let has_all = |it: &&SnapshotInfo| {
+            let (list, head) = (self.list(ALL, it), [self.head(it), vec![0]].concat());
+            list.join("done").exists()
+                && fs::read(list.join("names")).is_ok_and(|text| text.starts_with(&head))
+        };
         let old = self.receipt.scheduled(self.history).nth(age + 1);
         let Some(old) = old.or_else(|| self.history.snapshots.iter().find(has_all)) else {
+            // Such a schedule has a second snapshot only for a part of the day.
+            let mut own =
+                self.history.schedules.iter().filter(|it| it.name == self.receipt.snapshot);
+            let is_brief = own.any(|it| it.keep_secs / 2 < it.every_secs);
             ensure!(
-                age > 0 || !self.receipt.out.join(CHANGED).exists(),
+                age > 0 && !is_brief || !self.receipt.out.join(CHANGED).exists(),
                 "the snapshot before it is gone, so all would be read again: have the schedule \
                  keep its snapshots for longer"
             );
@@ -110,19 +129,33 @@ impl Each<'_> {
         ensure!(top.is_some() || self.age > Some(0), "--each needs a directory");
         let both = [base.unwrap_or(past), past];
         let tops = [base.map_or(Ok(None), |base| base.find(path))?, top];
-        let mut found = BTreeMap::<Vec<u8>, (u64, bool)>::new();
+        let mut found = BTreeMap::<Vec<u8>, ([u64; 2], bool)>::new();
         compare([0, 1].map(|it| Walk::new(Tree::Whole(both[it]), b".", tops[it])), |old, new| {
-            let Some(new) = new else { return Ok(()) };
-            let Some(name) = new.path.split(|&byte| byte == b'/').nth(1) else { return Ok(()) };
+            let name = new.or(old).and_then(|it| it.path.split(|&byte| byte == b'/').nth(1));
+            let name = name.filter(|name| new.is_some() || found.contains_key(*name));
+            let Some(name) = name else { return Ok(()) };
             let (bytes, differs) = found.entry(name.into()).or_default();
-            *bytes = bytes.saturating_add(new.file.size);
+            for (sum, visit) in bytes.iter_mut().zip([old, new]) {
+                *sum = sum.saturating_add(visit.map_or(0, |it| weight(it, name)));
+            }
+            let Some(new) = new else { return Ok(()) };
             *differs = *differs || old.is_none_or(|old| !is_same(both, &old.file, &new.file));
             Ok(())
         })?;
-        let mut names = Vec::from_iter(found.into_iter().filter(|(_, (_, differs))| *differs));
-        names.sort_by_key(|(_, (bytes, _))| *bytes);
+        // A name that was refused is owed a receipt once the cause has been removed.
+        found.retain(|_, ([old, new], differs)| {
+            *differs || (*new..*old).contains(&self.receipt.max_bytes)
+        });
+        let mut names = Vec::from_iter(found);
+        names.sort_by_key(|(_, ([_, bytes], _))| *bytes);
         Ok(names.into_iter().map(|(name, _)| name).collect())
     }
+}
+
+/// What a file counts against `--max-bytes` in the receipt of `name`: all, if it lies too deep.
+fn weight(Visit { path, file }: &Visit, name: &[u8]) -> u64 {
+    let size = if file.kind == FileType::Regular { file.size } else { 0 };
+    if path.len() > PATH_BYTES_MAX + name.len() + 1 { u64::MAX } else { size }
 }
 
 /// Whether nothing has happened to a file but the removal of names, in it or of it.

@@ -20,7 +20,7 @@ use crate::tools::text::shown;
 const AHEAD_STEPS_MAX: usize = 256;
 const AHEAD_BYTES_MAX: u32 = 8 << 20;
 /// No program can open a longer path (`PATH_MAX`), so nobody could check the receipt.
-const PATH_BYTES_MAX: usize = 4095;
+pub(super) const PATH_BYTES_MAX: usize = 4095;
 
 /// What has to be written or hashed for a name.
 enum Step {
