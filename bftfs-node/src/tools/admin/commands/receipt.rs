@@ -89,7 +89,9 @@ pub(super) fn receipt(session: &Session, receipt: &Receipt, as_json: bool) -> Re
     let (path, signer) = (format::escaped(&receipt.path.absolute()), receipt.signer.as_deref());
     let labels = format!("{{path={path:?},signer={:?}}}", signer.unwrap_or_default());
     let now = made.is_ok().then_some(UNIX_EPOCH.elapsed()?.as_secs());
-    made.and(metrics::write(file, "receipt", &labels, now).with_context(|| cannot_write(file)))
+    let written = metrics::write(file, "receipt", &labels, now);
+    made?;
+    written.with_context(|| cannot_write(file))
 }
 
 fn receipts(session: &Session, receipt: &Receipt, as_json: bool) -> Result<()> {
