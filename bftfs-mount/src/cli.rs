@@ -41,11 +41,13 @@ pub struct Cli {
     /// Mount options: allow_other, default_permissions, ro, rw, dev, nodev, suid, nosuid, exec,
     /// noexec, nosymfollow, hard, rdirplus, nordirplus, strictatime, relatime, noatime, nodiratime,
     /// cache=all, cache=read, cache=none, commit=TIME, sync, page_cache, snapdir=NAME, fsname=NAME,
-    /// subtype=NAME, actimeo=SECONDS, async_append, snapshot=NAME. See mount(8), mount.fuse3(8) and
-    /// nfs(5). With actimeo, changes of other mounts may show that much later, until the file is
-    /// opened or locked. It excludes allow_other. With async_append, writes at the end of a file
-    /// return before the replicas have them. It excludes sync. With snapshot, the mount shows that
-    /// snapshot, read-only and with the inode numbers of the live files.
+    /// subtype=NAME, actimeo=SECONDS, async_append, async_write, snapshot=NAME. See mount(8),
+    /// mount.fuse3(8) and nfs(5). With actimeo, changes of other mounts may show that much later,
+    /// until the file is opened or locked. It excludes allow_other. With async_append, writes at
+    /// the end of a file return before the replicas have them. With async_write, so do all writes
+    /// to a new file, which are sent at close, at fsync or after a second. Both exclude sync. With
+    /// snapshot, the mount shows that snapshot,
+    /// read-only and with the inode numbers of the live files.
     /// uidmap=LOCAL:CLUSTER:COUNT and gidmap=LOCAL:CLUSTER:COUNT map a range of ids of this machine
     /// to one of the cluster, and can be repeated. Other ids show as nobody, and get no access.
     /// The option compress sends large writes compressed, for thin links. Their sizes on the

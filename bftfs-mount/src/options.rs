@@ -97,6 +97,7 @@ pub struct MountOptions {
 pub(crate) struct FurtherOptions {
     pub(crate) actimeo: Duration,
     pub(crate) async_append: bool,
+    pub(crate) async_write: bool,
     pub(crate) compress: bool,
     pub(crate) log_errors: Option<LogErrors>,
     pub(crate) snapdir: Option<String>,
@@ -127,8 +128,8 @@ pub enum OptionsError {
          suid, nosuid, exec, noexec, nosymfollow, hard, soft, rdirplus, nordirplus, strictatime, \
          relatime, noatime, diratime, nodiratime, cache=none, cache=read, cache=all, commit=TIME, \
          sync, async, dirsync, lazytime, page_cache, actimeo=SECONDS, snapdir=NAME, fsname=NAME, \
-         subtype=NAME, async_append, compress, snapshot=NAME, uidmap=RANGE, gidmap=RANGE, \
-         log_errors, log_errors=all, restored=FILE, fingerprint=DIGITS"
+         subtype=NAME, async_append, async_write, compress, snapshot=NAME, uidmap=RANGE, \
+         gidmap=RANGE, log_errors, log_errors=all, restored=FILE, fingerprint=DIGITS"
     )]
     Unknown(String),
     /// An option whose value is missing or has a comma, backslash or control character.
@@ -213,6 +214,7 @@ impl MountOptions {
             // The default of `--timeout`.
             "hard" => {}
             "async_append" => further.async_append = true,
+            "async_write" => further.async_write = true,
             "compress" => further.compress = true,
             "log_errors" => further.log_errors = Some(LogErrors::Unusual),
             "log_errors=all" => further.log_errors = Some(LogErrors::All),

@@ -74,8 +74,9 @@ impl<T, E: Into<anyhow::Error>> OrStatus<T> for Result<T, E> {
 /// The reason and the exit status.
 pub fn run(cli: Cli) -> Result<(), MountError> {
     let (mode, options, further) = cli.settle_all().or_status(EXIT_USAGE)?;
-    if options.sync && further.async_append {
-        let error = anyhow!("-o async_append contradicts -o sync and -o dirsync: give only one");
+    if options.sync && (further.async_append || further.async_write) {
+        let option = if further.async_append { "async_append" } else { "async_write" };
+        let error = anyhow!("-o {option} contradicts -o sync and -o dirsync: give only one");
         return Err(MountError { status: EXIT_USAGE, error });
     }
     let (uid, gid) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
@@ -111,6 +112,9 @@ pub fn run(cli: Cli) -> Result<(), MountError> {
     }
     if further.async_append {
         connection.enable_async_append();
+    }
+    if further.async_write {
+        connection.enable_async_write(further.actimeo);
     }
     let policy = options.policy(mode).with_cache_bytes(cli.cache_bytes);
     let volume =
@@ -287,7 +291,8 @@ impl Mount {
             warn!("{warning}");
         }
         let writes_behind = self.options.caching(self.mode) == CacheLevel::All
-            || self.backlog.connection.has_async_append();
+            || self.backlog.connection.has_async_append()
+            || self.backlog.connection.has_async_write();
         let which = sent_writes(writes_behind.then_some(self.options.commit));
         match self.cluster.durability {
             Durability::Sync => info!("durability sync: {which} are on the disks of a quorum"),

@@ -1,7 +1,7 @@
 //! Calls about locks. Those that release some go on when their process is killed.
 
 use bftfs_fs::client::FileCall;
-use bftfs_fs::{Attributes, Credentials, Ino, Lock, LockClass, LockKind, Operation};
+use bftfs_fs::{Attributes, Credentials, Ino, Lock, LockClass, LockKind, Operation, access};
 
 use super::Volume;
 use crate::session::{Backend, Completion, Error, Interrupt};
@@ -34,6 +34,13 @@ impl<C: Backend> Volume<C> {
         self.inner.handles.get(handle).ok().map(|file| file.who.clone())
     }
 
+    /// Whether writes through a handle may be queued by `-o async_write`.
+    pub(crate) fn queues_writes(&self, handle: u64) -> bool {
+        let writes =
+            self.inner.handles.get(handle).is_ok_and(|it| it.how.mask & access::WRITE != 0);
+        writes && self.connection().has_async_write()
+    }
+
     /// Gets the attributes of a file that is locked, for the mount itself.
     pub(crate) fn stat_anyway(
         &self,
@@ -61,7 +68,7 @@ impl<C: Backend> Volume<C> {
     pub fn flush(&self, _ino: u64, handle: u64, owner: u64, call: Completion<()>) {
         let Ok(file) = self.inner.handles.get(handle) else { return call.finish(Ok(())) };
         self.client().drain.note_thread();
-        if self.connection().has_async_append() {
+        if self.connection().has_async_append() || self.connection().has_async_write() {
             call.delay_exit();
         }
         let flush = FileCall::Flush { open: file.open, owner };

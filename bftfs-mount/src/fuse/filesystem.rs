@@ -325,7 +325,7 @@ impl<C: Backend> Filesystem for Fuse<C> {
         let request = &Asked::of(request, ino, Some(handle));
         // A close waits only for appends. It releases the locks of the process, and reports losses.
         // At the end, locks cover the last pages until the session is closed.
-        let call = self.empty(request, Kind::Flush, reply);
+        let call = self.closing(ino, handle, self.empty(request, Kind::Flush, reply));
         if !self.kernel.last_pages.is_ending() {
             self.volume.flush(ino.0, handle.0, owner.0, call);
         }

@@ -85,6 +85,7 @@ impl<C: Backend> Fuse<C> {
         // An append that returns at once only guesses the attributes.
         if !self.volume.attribute_cache().has_copies()
             || self.volume.connection().has_async_append()
+            || self.volume.connection().has_async_write()
         {
             return self.changing([node], call);
         }
@@ -95,6 +96,32 @@ impl<C: Backend> Fuse<C> {
             match result.as_ref().ok().and_then(|written| written.after) {
                 Some(after) => volume.attribute_cache().written(&after, start.as_deref(), asked),
                 None => volume.attribute_cache().changed(Ino(node.0)),
+            }
+            kernel.expire(node);
+            result
+        })
+    }
+
+    /// A close that may send a new file. Its times were only guessed while its writes were queued.
+    pub(super) fn closing(
+        &self,
+        node: INodeNo,
+        of: FileHandle,
+        call: Completion<()>,
+    ) -> Completion<()> {
+        if !self.volume.attribute_cache().is_on() || !self.volume.queues_writes(of.0) {
+            return call;
+        }
+        let (volume, ino, asked) = (self.volume.clone(), Ino(node.0), Instant::now());
+        // What was sent earlier may be outdated.
+        drop(volume.connection().take_written(ino));
+        let kernel = self.kernel.clone();
+        call.map(move |result| {
+            match volume.connection().take_written(ino).filter(|_| result.is_ok()) {
+                Some((after, start)) => {
+                    volume.attribute_cache().written(&after, start.as_deref(), asked)
+                }
+                None => volume.attribute_cache().changed(ino),
             }
             kernel.expire(node);
             result

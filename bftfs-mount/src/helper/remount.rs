@@ -159,7 +159,7 @@ fn settings(mut cli: Cli) -> Result<BTreeMap<&'static str, String>> {
         renewal stats_socket http rescue_dir log; mode options daemon check background mountpoint));
     all.extend(fields!(MountOptions = options, allow_other default_permissions diratime page_cache
         cache sync commit fsname subtype; read_only dev suid exec symfollow rdirplus mode));
-    all.extend(fields!(FurtherOptions = further, actimeo async_append compress log_errors snapdir
-        snapshot restored fingerprint;));
+    all.extend(fields!(FurtherOptions = further, actimeo async_append async_write compress
+        log_errors snapdir snapshot restored fingerprint;));
     Ok(all)
 }

@@ -144,6 +144,24 @@ impl<B> Connection<B> {
         self.shared.state.lock().files.enable_async_append();
     }
 
+    /// See [`FileClient::enable_async_write`].
+    pub fn enable_async_write(&self, stale: Duration) {
+        let stale_nanos = u64::try_from(stale.as_nanos()).unwrap_or(u64::MAX);
+        self.shared.state.lock().files.enable_async_write(stale_nanos);
+    }
+
+    /// See [`FileClient::has_async_write`].
+    #[must_use]
+    pub fn has_async_write(&self) -> bool {
+        self.shared.state.lock().files.has_async_write()
+    }
+
+    /// See [`FileClient::take_written`].
+    #[must_use]
+    pub fn take_written(&self, ino: Ino) -> Option<(Attributes, Option<Vec<u8>>)> {
+        self.shared.state.lock().files.take_written(ino)
+    }
+
     /// See [`FileClient::disable_async_append`].
     pub fn disable_async_append(&self, open: OpenId) {
         self.shared.state.lock().files.disable_async_append(open);

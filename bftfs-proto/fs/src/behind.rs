@@ -13,7 +13,8 @@
 //!   locks, unless this mount keeps them itself (`custody.rs`).
 //! - No more is acknowledged than the link carries in about a second (`pace.rs`), and than the
 //!   budget allows that the replicas gave (`terms.rs`). Without a budget, nothing is.
-//! - As an option, appends to other files are acknowledged early too (`appends.rs`).
+//! - As an option, appends to other files, and all writes to new ones, are acknowledged early too
+//!   (`appends.rs`).
 
 mod absent;
 mod answers;
@@ -272,6 +273,7 @@ impl WriteBehind {
             self.waits_due(),
             self.knocks.due(),
             self.custodies.due(),
+            self.appends.due(self.now),
         ];
         retries.chain(others.into_iter().flatten()).min()
     }
@@ -404,7 +406,7 @@ impl WriteBehind {
             return self.fail(ticket);
         }
         let flush = Waiting::Flush { ticket, ino, since: now };
-        match self.appends.hold(self.appends.flushed_with(ino), flush) {
+        match self.await_appends(self.appends.flushed_with(ino), flush) {
             Some(flush) => self.wait_for_log(flush),
             None => self.log.hurry(),
         }
@@ -439,6 +441,8 @@ impl WriteBehind {
     pub fn leave(&mut self, now: Mono) {
         self.now = now;
         (self.settings.delegates, self.appends.is_on) = (false, false);
+        self.appends.batching = None;
+        self.send_batches(Mono(u64::MAX));
         self.give_all_back();
         self.send_log();
         self.pass_large();
@@ -458,6 +462,7 @@ impl WriteBehind {
     /// Gives up everything that the replicas have not confirmed, before the mount ends.
     pub fn abandon(&mut self, now: Mono, known: CachedRead<'_>) {
         (self.now, self.settings.delegates, self.appends.is_on) = (now, false, false);
+        self.appends.batching = None;
         self.lose_all_appends();
         self.lose_all(known);
         self.settle_appends(known);
@@ -472,6 +477,7 @@ impl WriteBehind {
         for (_, submission) in due {
             self.again(submission, known);
         }
+        self.send_batches(now);
         self.knock();
         self.end_late_waits();
         self.settle_appends(known);

@@ -55,6 +55,7 @@ impl FileClient {
         self.session.fault = fault;
         self.behind.custodies.forgets = fault == Some(FileFault::ForgetLocalLocks);
         self.behind.appends.are_overtaken = fault == Some(FileFault::OvertakeAppends);
+        self.behind.appends.fills_gaps = fault == Some(FileFault::FillGaps);
         self
     }
 
@@ -87,7 +88,29 @@ impl FileClient {
         self.behind.appends.is_on = true;
     }
 
-    /// Exempts a handle from [`Self::enable_async_append`].
+    /// The same for writes at any offset, without `append`, to a file that this client makes
+    /// outside delegated and retained directories, until its last close. They are sent when a call
+    /// waits for them, or after [`BehindSettings::commit_nanos`]. Reads and stat do not wait. For
+    /// `stale_nanos` after the creation, reads may lack what other clients have written.
+    pub fn enable_async_write(&mut self, stale_nanos: u64) {
+        self.behind.appends.batching = Some(stale_nanos);
+    }
+
+    /// Whether [`Self::enable_async_write`] is in force.
+    #[must_use]
+    pub fn has_async_write(&self) -> bool {
+        self.behind.appends.batching.is_some()
+    }
+
+    /// If the last queued write that the replicas executed was the last to this file, returns once
+    /// the attributes that it left, and its bytes if they begin the file. For a driver that keeps
+    /// copies. Only with [`Self::enable_async_write`].
+    pub fn take_written(&mut self, ino: Ino) -> Option<(Attributes, Option<Vec<u8>>)> {
+        let appends = &mut self.behind.appends;
+        appends.last.take_if(|(left, _)| left.ino == ino).filter(|_| !appends.has(ino))
+    }
+
+    /// Exempts a handle from [`Self::enable_async_append`] and [`Self::enable_async_write`].
     pub fn disable_async_append(&mut self, open: OpenId) {
         self.session.disable_async_append(open);
     }

@@ -102,6 +102,7 @@ branches! {
     ReadAhead "read-ahead" "A mount reads ahead.",
     AppendedAtOnce "appended-at-once" "A write to an undelegated file takes no time.",
     AppendLost "append-lost" "A logger's file lacks records that were acknowledged.",
+    WrittenAtOnce "written-at-once" "A write anywhere in a new, undelegated file takes no time.",
 }
 
 branches! {

@@ -12,6 +12,7 @@
 //! `timed` is another workload on the same processes.
 
 mod appends;
+mod drafts;
 mod kernel;
 mod locks;
 mod process;
@@ -72,7 +73,8 @@ impl fmt::Debug for Programs {
 fn any_mount(rng: &mut Rng, timeout_nanos: u64, is_idle: bool) -> MountPlan {
     let (mut policy, kind) = (ReadPolicy::default(), rng.u8(0..12));
     (policy.is_strict, policy.caches) = (kind == 0, kind > 2);
-    MountPlan { policy, writes_behind: kind > 3, async_append: false, timeout_nanos, is_idle }
+    let (writes_behind, async_append, async_write) = (kind > 3, false, false);
+    MountPlan { policy, writes_behind, async_append, async_write, timeout_nanos, is_idle }
 }
 
 /// Those of the logger, which is a default mount, and of its rival.
@@ -85,19 +87,22 @@ fn timed_mounts(rng: &mut Rng) -> Vec<MountPlan> {
 
 impl Programs {
     /// Those of the workload `handles`. If `replicas_fail`, mounts have the default timeout. A
-    /// failed run reports so many `events`. With `async_append`, loggers join them.
+    /// failed run reports so many `events`. With `async_append`, loggers join them, and with
+    /// `async_write` writers of new files.
     pub(crate) fn new(
         mut rng: Rng,
-        (replicas_fail, async_append): (bool, bool),
+        replicas_fail: bool,
+        (async_append, async_write): (bool, bool),
         events: Option<usize>,
     ) -> Self {
         let mut jobs: Vec<Job> = (0..rng.u8(1..4)).filter_map(|_| rng.choice(Job::MIX)).collect();
         jobs.extend(async_append.then_some(Job::Append));
+        jobs.extend(async_write.then_some(Job::Draft));
         let points: Vec<_> = jobs.iter().filter_map(|job| job.point()).collect();
         let timeout = if rng.u8(0..3) == 0 || replicas_fail { TIMEOUT_NANOS } else { SECOND };
         let (count, idles) = (rng.u8(2..4), rng.u8(0..12) == 0);
         let mounts = (0..count).map(|at| any_mount(&mut rng, timeout, idles && at == 2));
-        let mounts = mounts.map(|plan| MountPlan { async_append, ..plan }).collect();
+        let mounts = mounts.map(|plan| MountPlan { async_append, async_write, ..plan }).collect();
         let kernel = Rc::new(RefCell::new(Kernel::new(rng, mounts, &points, events)));
         let shared = Rc::clone(&kernel);
         let script = Box::pin(async move { script::run(&shared, &jobs).await });

@@ -86,4 +86,7 @@ faults! {
     OvertakeAppends = "overtake-appends";
     /// Nor does a close.
     EarlyClose = "early-close";
+    /// Zeros are sent for the gaps between the writes to a new file.
+    #[cfg_attr(not(feature = "faults"), expect(dead_code, reason = "only `breaking` names it"))]
+    FillGaps = "fill-gaps";
 }

@@ -8,7 +8,7 @@
 //! | the release of orphans | `releases.rs` |
 //! | renewal, and files that other clients unlink | `renewal.rs` |
 //! | writes, fsync and write-back errors | `writes.rs` |
-//! | appends that return at once | `appends.rs` |
+//! | appends, and writes to new files, that return at once | `appends.rs` |
 //! | locks | `locks.rs` |
 //! | paths through directories that change | `paths.rs` |
 //! | atime updates | `atime.rs` |
@@ -94,6 +94,8 @@ enum Pending {
     Flush(OpenId),
     /// So does the last close of a file, with whether that was just looked up.
     Close(Ino, bool),
+    /// Whether the new files of this directory are retained.
+    Retention(Ino),
     /// Its answer does not matter.
     Nothing,
 }
@@ -298,6 +300,7 @@ impl<'a> Step<'a> {
             Some(Pending::Gather(round)) => self.gathered(round, &answer),
             Some(Pending::Flush(open)) => self.flushed(ticket, open, answer),
             Some(Pending::Close(ino, is_sought)) => self.resume_close(ino, is_sought),
+            Some(Pending::Retention(directory)) => self.learn_retention(directory, &answer),
             Some(Pending::Nothing) => {}
         }
     }

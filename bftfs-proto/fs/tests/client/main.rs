@@ -12,6 +12,7 @@ mod dropping;
 mod input;
 mod late;
 mod locks;
+mod new_files;
 mod orphans;
 mod overlaps;
 mod paths;

@@ -36,6 +36,7 @@ pub(crate) struct MountPlan {
     pub(crate) policy: ReadPolicy,
     pub(crate) writes_behind: bool,
     pub(crate) async_append: bool,
+    pub(crate) async_write: bool,
     pub(crate) timeout_nanos: u64,
     /// Its only program sleeps for longer than a session lasts.
     pub(crate) is_idle: bool,

@@ -9,6 +9,7 @@ use bftfs_fs::client::FileCall;
 use bftfs_fs::{FileType, Ino, Operation, ROOT};
 
 use super::appends::Appends;
+use super::drafts::Drafts;
 use super::kernel::Kernel;
 use super::locks::{Locks, sleep_with_lock};
 use super::process::{Process, Returns, call_of};
@@ -29,6 +30,8 @@ pub(super) enum Job {
     Scan,
     /// Only where mounts have `async_append`.
     Append,
+    /// Only where they have `async_write`.
+    Draft,
 }
 
 impl Job {
@@ -41,7 +44,7 @@ impl Job {
     pub(super) fn point(self) -> Option<Point> {
         match self {
             Self::Spool => Some(Point::Removed),
-            Self::Append => Some(Point::Appended),
+            Self::Append | Self::Draft => Some(Point::Appended),
             Self::Sync => Some(Point::Wrote),
             Self::Lock => Some(Point::Locked),
             Self::Atime | Self::Scan => None,
@@ -74,6 +77,7 @@ struct Script<'a> {
     locks: Locks,
     scans: Option<Scans>,
     appends: Option<Appends>,
+    drafts: Drafts,
 }
 
 /// Runs all programs.
@@ -118,6 +122,7 @@ impl<'a> Script<'a> {
             locks,
             scans,
             appends,
+            drafts: Drafts::default(),
         })
     }
 
@@ -167,6 +172,10 @@ impl<'a> Script<'a> {
             Job::Append => {
                 let reader = self.process((me.mount + 1) % self.homes.len());
                 self.appends.as_ref().expect("it was made").work(&me, &reader).await
+            }
+            Job::Draft => {
+                let other = self.process((me.mount + 1) % self.homes.len());
+                self.drafts.work(&me, &other, self.homes[0]).await
             }
             Job::Atime => read_and_stat(&me, place).await,
             Job::Scan => self.scans.as_ref().expect("it was made").work(&me).await,
@@ -223,6 +232,7 @@ impl<'a> Script<'a> {
         if let Some(appends) = &self.appends {
             appends.audit(&me).await?;
         }
+        self.drafts.audit(&me).await?;
         self.locks.audit(&me).await?;
         me.exit().await;
         spool::audit(&me).await

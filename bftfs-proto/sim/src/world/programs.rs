@@ -30,6 +30,8 @@ const MEMORY_BYTES: u32 = 16 << 20;
 const REPLICATED_SEEDS: u64 = 8;
 /// In one seed of so many, the mounts have `async_append`.
 const APPENDING_SEEDS: u64 = 9;
+/// In one of so many, they have `async_write`.
+const WRITING_SEEDS: u64 = 13;
 /// Of so many runs with several replicas, one has none that fails.
 const SOUND_RUNS: u8 = 4;
 /// How long the roles that stall are played in the workload `timed`: twice the time after which a
@@ -66,8 +68,8 @@ impl World<DiariesLoad> {
         let replicas = if seed.is_multiple_of(REPLICATED_SEEDS) { 4 } else { 1 };
         let rough = FaultPlan::of(&mut rng, choices.replicas.or(Some(replicas)));
         let fail = rough.replicas > 1 && (rng.u8(0..SOUND_RUNS) > 0 || choices.role.is_some());
-        let async_append = seed.is_multiple_of(APPENDING_SEEDS);
-        let programs = Programs::new(of_programs, (fail, async_append), choices.events);
+        let options = (seed.is_multiple_of(APPENDING_SEEDS), seed.is_multiple_of(WRITING_SEEDS));
+        let programs = Programs::new(of_programs, fail, options, choices.events);
         let crash_mean = if fail { rough.crash_mean } else { 0 };
         let plan = FaultPlan { checkpoint_interval: 64, crash_mean, ..rough.calm() };
         let choices = Choices { liars: if fail { choices.liars } else { Some(0) }, ..*choices };
@@ -168,6 +170,9 @@ impl<W: Workload> World<W> {
         });
         if plan.async_append {
             files.enable_async_append();
+        }
+        if plan.async_write {
+            files.enable_async_write(0);
         }
         #[cfg(feature = "faults")]
         let files = files.breaking(self.choices.file_fault);

@@ -73,6 +73,7 @@ fn each_fault_of_the_file_client_is_found() {
             FileFault::FarAhead => ("I45", 6),
             FileFault::OvertakeAppends => ("I58", 9),
             FileFault::EarlyClose => ("I58", 9),
+            FileFault::FillGaps => ("I58", 13),
         };
         let run = |seed, file_fault| {
             let choices = Choices { file_fault, ..Choices::honest(Some(1)) };

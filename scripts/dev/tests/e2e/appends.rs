@@ -1,8 +1,9 @@
-//! Mounts with `-o async_append`.
+//! Mounts with `-o async_append` or `-o async_write`.
 
 use std::io::ErrorKind;
 use std::os::unix::fs::FileExt as _;
 
+use anyhow::Context as _;
 use bftfs_dev::MountMode;
 
 use crate::admin::admin;
@@ -43,6 +44,42 @@ const EXITS: &str = r#"
     kill -CONT $replica; wait $exits
     [[ $(<b/exits) == last && $(<a/dies) == last ]]
 "#;
+
+/// `p` writes and `g` reads through a descriptor that stays open.
+const NEW_FILE: &str = r#"
+    perl -e 'use strict; use Fcntl;
+        sub p { sysseek $_[0], $_[1], 0; syswrite $_[0], $_[2] or die "write: $!" }
+        sub is { $_[0] =~ tr/\0/./r eq $_[1] or die "$_[0] is not $_[1]" }
+        sub g { sysseek $_[0], 0, 0; sysread $_[0], my $data, 99; is $data, $_[1] }
+        sysopen my $mine, "a/new", O_RDWR | O_CREAT or die;
+        p $mine, 6, "gh"; p $mine, 0, "ab"; p $mine, 1, "B"; p $mine, 4, "e";
+        g $mine, "aB..e.gh"; is -s $mine, 8;
+        sysopen my $other, "b/new", O_RDWR or die;
+        g $other, ""; p $other, 2, "X";
+        close $mine or die "close: $!";
+        g $other, "aBX.e.gh"'
+    [[ $(stat -c %s,%y a/new) == $(stat -c %s,%y b/new) ]]
+    [[ $(tr '\0' . <a/new) == aBX.e.gh ]]
+    echo one >a/small; [[ $(<a/small) == one ]]; echo two >b/small; [[ $(<a/small) == two ]]
+    seq 500000 >local; dd if=local of=a/large bs=10k; cmp local b/large
+    perl -e 'sysopen F, "a/audit/f", 66 or die; syswrite F, "first" or die; sysseek F, 0, 0;
+        syswrite F, "again" and die; $!{EPERM} or die $!'
+"#;
+
+#[test]
+fn a_new_file_is_sent_at_its_close_and_only_where_it_was_written() {
+    with_cluster(4, |lab| {
+        let mut request = lab.cluster.mount_request("a", MountMode::Strict)?;
+        request.extra.push("-oasync_write,actimeo=600,commit=30s".into());
+        let _a = lab.cluster.mount(&request)?;
+        let _b = lab.mount("b", MountMode::Strict)?;
+        admin(lab, &["retain", "audit", "--for", "1h"])?;
+        let synchronous = lab.mount_with("c", MountMode::Relatime, &["-oasync_write,sync"]);
+        let refusal = format!("{:#}", synchronous.err().context("it is mounted with -o sync")?);
+        anyhow::ensure!(refusal.contains("-o async_write contradicts -o sync"), "{refusal}");
+        bash(lab, NEW_FILE)
+    });
+}
 
 #[test]
 fn an_exit_waits_for_appends_unless_a_signal_causes_it() {

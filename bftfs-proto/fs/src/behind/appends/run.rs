@@ -7,13 +7,14 @@ use bytes::Bytes;
 use crate::attributes::{Ino, Time};
 use crate::behind::write_bytes_max;
 use crate::call::{Call, Credentials};
+use crate::files::data::place_runs;
 use crate::operation::Operation;
 
 /// About the memory that a run and its queue take besides their lists.
-const RUN_BYTES: u64 = 512;
+pub(super) const RUN_BYTES: u64 = 512;
 
 /// Consecutive writes of one user, none of which is ever cut.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Run {
     /// The number and the time of the first.
     pub(super) number: u64,
@@ -25,23 +26,40 @@ pub(super) struct Run {
     pub(super) offset: u64,
     pub(super) append: bool,
     pub(super) data: Vec<u8>,
+    /// If its data has gaps, the gap before each part and its length. It then extends no file.
+    pub(super) scattered: Vec<(u32, u32)>,
 }
 
 impl Run {
     pub(super) fn call(&self, ino: Ino) -> Call {
         let (append, data) = (self.append, Bytes::copy_from_slice(&self.data));
         let offset = if append { 0 } else { self.offset };
-        let operation = Operation::Write { ino, offset, append, data };
+        let operation = match self.scattered.clone() {
+            runs if runs.is_empty() => Operation::Write { ino, offset, append, data },
+            runs => Operation::WriteBack { ino, offset, runs, data },
+        };
         Call { credentials: self.who.clone(), operation }
+    }
+
+    /// Its bytes, with their offsets.
+    pub(super) fn parts(&self) -> Vec<(u64, &[u8])> {
+        place_runs(self.offset, &self.scattered, &self.data, u64::MAX)
+            .unwrap_or_else(|| Vec::from([(self.offset, &self.data[..])]))
     }
 
     pub(super) fn bytes(&self) -> u64 {
         let lists = size_of_val(&self.who.groups[..]) + size_of_val(&self.joined[..]);
-        RUN_BYTES + (self.data.len() + lists) as u64
+        RUN_BYTES + (self.data.len() + lists + size_of_val(&self.scattered[..])) as u64
+    }
+
+    /// Whether all its data goes to `offset`.
+    pub(super) fn is_plain(&self) -> bool {
+        !self.append && self.scattered.is_empty()
     }
 
     pub(super) fn is_continued_by(&self, next: &Self) -> bool {
         (&self.who, self.append) == (&next.who, next.append)
+            && (self.append || self.is_plain() && next.is_plain())
             && (self.append || self.offset + self.data.len() as u64 == next.offset)
             && self.data.len() + next.data.len() <= write_bytes_max(&self.who)
     }
@@ -58,6 +76,7 @@ impl Run {
         let (number, start) = later.next()?;
         let joined = later.map(|(number, at)| (number, at - start)).collect();
         let (offset, data) = (self.offset + start as u64, self.data.split_off(start));
-        Some(Self { number, joined, who: self.who.clone(), offset, data, ..*self })
+        let (who, scattered) = (self.who.clone(), Vec::new());
+        Some(Self { number, joined, who, offset, data, scattered, ..*self })
     }
 }

@@ -3,21 +3,40 @@
 //! The layer below keeps the appends, and holds back the operations that have the numbers of their
 //! files (`behind/appends.rs`). A call that has only a name finds its file first, and waits here.
 //! So does an unlink, since an append begins the period of a retained file.
+//!
+//! Writes to new files are kept there too, and are sent later. Reads and stat do not wait for them:
+//! the bytes are laid over the replicas' answer, which has what other clients wrote.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-use bftfs_proto::client::Failure;
+use bftfs_proto::client::{Failure, How};
+use bftfs_proto::types::Mono;
 
-use crate::attributes::{Ino, ROOT};
+use crate::attributes::{Attributes, Ino, ROOT};
+use crate::call::Call;
 use crate::client::calls::{FileCall, OpenId};
 use crate::client::faults::FileFault;
-use crate::operation::{Operation, RenameMode, Response};
+use crate::errno::Errno;
+use crate::operation::{Operation, RenameMode, Response, Touch};
 
 use super::jobs::{Job, Kind, State};
 use super::order::Name;
 use super::{Answer, IO_ERROR, Pending, Step, attributes, call_of};
+
+/// The most directories that are remembered not to be retained.
+const DIRECTORIES_MAX: usize = 4096;
+/// A write may clear these bits of a mode.
+const SET_ID: u16 = 0o6000;
+
+/// The directory in which an operation makes and opens a file.
+fn directory_of(operation: &Operation) -> Option<Ino> {
+    let (Operation::Create { parent, .. } | Operation::Tmpfile { parent, .. }) = *operation else {
+        return None;
+    };
+    Some(parent)
+}
 
 /// The appends that a job must not overtake.
 #[derive(Debug, Default)]
@@ -28,11 +47,18 @@ pub(super) struct Appended {
     names: Vec<Name>,
     awaited: Vec<Ino>,
     has_sought_room: bool,
+    /// The file and the number of the batch that its read has overtaken.
+    overtaken: Option<(Ino, u64)>,
 }
 
 impl Appended {
     pub(super) fn is_awaited(&self) -> bool {
         !self.names.is_empty() || !self.awaited.is_empty()
+    }
+
+    /// Whether the attributes that the job gets of a file may lack appends.
+    pub(super) fn concern(&self, ino: Ino) -> bool {
+        self.files.contains_key(&ino)
     }
 
     /// The job concerns this file. Returns whether it has to wait for it.
@@ -44,10 +70,78 @@ impl Appended {
 }
 
 impl Step<'_> {
+    /// A hold can end the grace of a retained file, so its overwrites have to wait. No directory
+    /// ever becomes retained, and no file moves into one. The question travels beside the create.
+    pub(super) fn ask_for_retention(&mut self, call: &Call) {
+        if let Some(ino) = directory_of(&call.operation).filter(|ino| *ino != ROOT)
+            && self.behind.appends.batching.is_some()
+            && !self.behind.owns(ino)
+            && !self.session.files.unretained.contains(&ino)
+        {
+            let question = call_of(&call.credentials, Operation::RetainedTop { ino });
+            self.ask(Pending::Retention(ino), question, How::Read);
+        }
+    }
+
+    /// EOPNOTSUPP comes from a level without retention.
+    pub(super) fn learn_retention(&mut self, directory: Ino, answer: &Answer) {
+        let known = &mut self.session.files.unretained;
+        if let Ok(Ok(Response::RetainedTop(None)) | Err(Errno::EOPNOTSUPP)) = answer {
+            if known.len() >= DIRECTORIES_MAX {
+                known.pop_first();
+            }
+            known.insert(directory);
+        }
+    }
+
+    /// A create has opened a file. An empty one that has never changed is as good as new.
+    pub(super) fn note_made(&mut self, operation: &Operation, found: &Attributes) {
+        if let Some(stale_nanos) = self.behind.appends.batching
+            && (found.size, found.ctime) == (0, found.btime)
+            && !self.behind.owns(found.ino)
+            && let Some(file) = self.session.files.open.get_mut(&found.ino)
+            && file.made_in.is_none()
+        {
+            file.made_in = directory_of(operation);
+            file.blank_until = self.session.now.after(stale_nanos);
+        }
+    }
+
+    /// Has a read of contents or attributes pass the batch of its file. Otherwise returns the job.
+    pub(super) fn overtake_batch(&mut self, mut job: Box<Job>) -> Option<Box<Job>> {
+        let (Operation::Getattr { ino } | Operation::Read { ino, .. }) = job.call.operation else {
+            return Some(job);
+        };
+        let (appends, now) = (&mut self.behind.appends, self.session.now);
+        if let Some(data) = appends.read(now, ino, &job.call.operation) {
+            self.conclude(job, Ok(Ok(data)));
+            return None;
+        }
+        let Some(batch) = appends.sole_batch(ino) else { return Some(job) };
+        (job.appended.overtaken, appends.overtaker) = (Some((ino, batch)), Some(job.ticket));
+        let mut call = job.call.clone();
+        // The writes will be executed later, and make the atime due again.
+        if let Operation::Read { touch, .. } = &mut call.operation {
+            *touch = Touch::Never;
+        }
+        self.send(job, State::Sent, call, How::Read);
+        None
+    }
+
+    /// Adds the batch that a job has overtaken to its answer. False if that was sent meanwhile: the
+    /// answer may or may not have it.
+    pub(super) fn cover(&self, job: &mut Job, answer: &mut Answer) -> bool {
+        let (Some((ino, batch)), Ok(Ok(response))) = (job.appended.overtaken.take(), answer) else {
+            return true;
+        };
+        self.behind.appends.cover(ino, &job.call.operation, response);
+        self.behind.appends.sole_batch(ino) == Some(batch)
+    }
+
     /// The response to the operation of a job, if that is an append which need not wait.
     pub(super) fn append(&mut self, job: &Job) -> Option<Response> {
         let Kind::Change(change) = &job.kind else { return None };
-        if !self.behind.appends.is_on || change.synced || job.is_cancelled {
+        if !self.behind.appends.are_early() || change.synced || job.is_cancelled {
             return None;
         }
         let (files, now) = (&self.session.files, (self.session.now, self.session.time()));
@@ -57,7 +151,14 @@ impl Step<'_> {
             return None;
         }
         let seen = file.seen?;
-        self.behind.append(now, &job.call, seen, &|key| self.cache.encoded(key))
+        let is_unretained = |it| it == ROOT || files.unretained.contains(&it);
+        let is_batched = matches!(job.call.operation, Operation::Write { append: false, .. })
+            && file.made_in.is_some_and(is_unretained)
+            && seen.mode & SET_ID == 0;
+        let blank_until =
+            if (file.changes, seen.size) == (1, 0) { file.blank_until } else { Mono(0) };
+        let state = (seen, is_batched.then_some(blank_until));
+        self.behind.append(now, &job.call, state, &|key| self.cache.encoded(key))
     }
 
     /// Whether a write that has not returned at once tries again when the queue of its file is
@@ -75,6 +176,10 @@ impl Step<'_> {
 
     /// What a new call may have to wait for, if it finds a file by a name or gives it one.
     pub(super) fn appended_before(&self, call: &FileCall) -> Appended {
+        if matches!(call, FileCall::List { .. }) && self.behind.appends.batching.is_some() {
+            let files = self.behind.unsettled_files(core::iter::empty());
+            return Appended { files, ..Appended::default() };
+        }
         let (FileCall::Plain(call)
         | FileCall::Resolve(call)
         | FileCall::Remove { call, .. }

@@ -14,8 +14,10 @@
 //! is sent for an open file, and an open waits for a release of its file that is under way.
 
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
+
+use bftfs_proto::types::Mono;
 
 use crate::attributes::{Attributes, Ino};
 use crate::call::{Call, Credentials};
@@ -35,6 +37,8 @@ use super::{Answer, INVALID, OWN_TICKETS, Pending, Step};
 pub(super) struct Files {
     pub(super) handles: BTreeMap<OpenId, Handle>,
     pub(super) open: BTreeMap<Ino, OpenFile>,
+    /// Directories that are known not to be retained.
+    pub(super) unretained: BTreeSet<Ino>,
     /// The jobs that remove each name, by number, and whether it was looked up meanwhile.
     removals: BTreeMap<(Name, u64), bool>,
 }
@@ -61,6 +65,10 @@ pub(super) struct OpenFile {
     /// How many losses all files had when it last grew at the replicas. After a further one, its
     /// appends wait: they would probably be lost too.
     pub(super) grew_after: u64,
+    /// Its directory, if this client has made it there outside a delegation.
+    pub(super) made_in: Option<Ino>,
+    /// Until then it counts as empty at the replicas, if nothing has changed or locked it.
+    pub(super) blank_until: Mono,
 }
 
 /// An open file or directory.
@@ -132,6 +140,7 @@ impl Step<'_> {
         } else {
             return self.end_job(&job, INVALID);
         }
+        self.ask_for_retention(&call);
         (job.kind, job.call) = (Kind::Open { open, writes }, call);
         self.advance(job);
     }
@@ -149,6 +158,7 @@ impl Step<'_> {
             let file = self.session.files.open.entry(found.ino).or_default();
             file.opens += 1;
             file.may_be_kept |= matches!(job.call.operation, Operation::Tmpfile { .. });
+            self.note_made(&job.call.operation, &found);
             // It may be an old file, whose release is under way.
             job.waits.push(Key::Release(found.ino));
             job.kind = Kind::Created { open: new.0, writes: new.1, found };

@@ -119,7 +119,8 @@ impl Step<'_> {
         if let Some((offset, length)) = probe {
             self.probe_link(&who, (ino, offset, length));
         }
-        if let Some(touch) = later.filter(|_| length > 0) {
+        let is_unsent = self.behind.appends.has_batch(ino);
+        if let Some(touch) = later.filter(|_| length > 0 && !is_unsent) {
             self.note_read(ino, &who, Operation::Read { ino, offset: 0, length: 1, touch });
         }
     }

@@ -97,6 +97,10 @@ impl Step<'_> {
         {
             entries.retain(|entry| entry.name != hidden);
         }
+        if let Ok(Ok(Response::Entries { entries, .. })) = &mut answer {
+            let written = entries.iter_mut().filter(|entry| job.appended.concern(entry.ino));
+            written.for_each(|entry| entry.attributes = None);
+        }
         if let Operation::Readdir { ino, cookie: 1.., .. } = job.call.operation
             && let Ok(Ok(Response::Entries { entries, .. })) = &answer
         {
