@@ -27,6 +27,8 @@ pub(crate) struct ClusterColumn {
     cached: bool,
     /// Whether names, attributes and contents are kept for a time, as by NFS.
     actimeo: bool,
+    /// Whether new files are written back, as by NFS.
+    async_write: bool,
 }
 
 /// The properties of a cluster. Columns of the same kind share one.
@@ -70,10 +72,12 @@ const NOCACHE: &str = "-nocache";
 const ACTIMEO: &str = "-actimeo";
 /// Longer than a run of Andrew, so that a slower column does not also ask more often.
 const ACTIMEO_OPTION: &str = "actimeo=60";
+/// Suffix of those with `-o async_write`, after [`ACTIMEO`].
+const ASYNC_WRITE: &str = "-async-write";
 /// The UDP port of the first cluster on a testbed, where all ports are free.
 pub(crate) const TESTBED_PORT: u16 = 4800;
-/// The clients of each cluster, one per kind of mount, and each also with [`ACTIMEO`]. Mounts that
-/// shared a client would also receive some of each other's replies.
+/// The clients of each cluster, one per kind of mount, and each also with the later suffixes.
+/// Mounts that shared a client would also receive some of each other's replies.
 pub(crate) const CLIENTS: [&str; 5] =
     ["strict", "relatime", "ro-lookup", "relatime-nocache", "ro-lookup-nocache"];
 /// The default number of replicas.
@@ -92,6 +96,8 @@ impl ClusterColumn {
             Some(base) => (base, Durability::Replicated),
             None => (name, Durability::Sync),
         };
+        let (base, async_write) =
+            base.strip_suffix(ASYNC_WRITE).map_or((base, false), |base| (base, true));
         let (base, actimeo) = base.strip_suffix(ACTIMEO).map_or((base, false), |base| (base, true));
         let (base, cached) = base.strip_suffix(NOCACHE).map_or((base, true), |base| (base, false));
         let (base, grown) = match base.rsplit_once("-n") {
@@ -109,7 +115,13 @@ impl ClusterColumn {
             _ => return None,
         };
         let cached = cached && mode != MountMode::Strict;
-        Some(Self { kind: Kind { replicas, durability, trouble }, mode, cached, actimeo })
+        Some(Self {
+            kind: Kind { replicas, durability, trouble },
+            mode,
+            cached,
+            actimeo,
+            async_write,
+        })
     }
 
     /// Returns the number of replicas.
@@ -127,6 +139,10 @@ impl ClusterColumn {
     /// Returns its cache and durability, by the words of the mount options and of the cluster file.
     pub(crate) fn setting(self) -> Setting {
         let cache = match (self.cached, self.actimeo) {
+            (true, false) if self.async_write => "all,async_write",
+            (true, true) if self.async_write => "all,actimeo,async_write",
+            (false, false) if self.async_write => "none,async_write",
+            (false, true) if self.async_write => "none,actimeo,async_write",
             (true, false) => "all",
             (true, true) => "all,actimeo",
             (false, false) => "none",
@@ -135,10 +151,11 @@ impl ClusterColumn {
         Setting { cache, durability: self.kind.durability.name() }
     }
 
-    /// Returns [`NOCACHE`] if the mode would cache, but the mount does not, and [`ACTIMEO`].
+    /// Returns [`NOCACHE`] if the mode would cache, but the mount does not, and the later suffixes.
     fn cache_suffixes(self) -> String {
         let own = if self.cached || self.mode == MountMode::Strict { "" } else { NOCACHE };
-        [own, if self.actimeo { ACTIMEO } else { "" }].concat()
+        let later = [(self.actimeo, ACTIMEO), (self.async_write, ASYNC_WRITE)];
+        later.iter().filter(|(is_set, _)| *is_set).fold(own.to_owned(), |all, (_, it)| all + it)
     }
 
     /// Returns this column with each of these numbers of replicas, unless its name says a number.
@@ -197,6 +214,12 @@ impl ClusterColumn {
         };
         let synced = format!("{location} of {quorum} of {replicas} replicas");
         let returned = match self.cached {
+            false if self.async_write => {
+                format!("new files in the mount's memory, others {synced}")
+            }
+            true if self.async_write => format!(
+                "in delegated directories and new files in the mount's memory, elsewhere {synced}"
+            ),
             false => synced.clone(),
             true => format!("in delegated directories in the mount's memory, elsewhere {synced}"),
         };
@@ -262,7 +285,11 @@ impl<'a> Clusters<'a> {
         fs::create_dir(&point).with_context(|| format!("cannot make {}", point.display()))?;
         let client = Some([column.mode.name(), &column.cache_suffixes()].concat());
         let mut options = MountRequest { client, ..MountRequest::new(&point, column.mode) };
-        for (is_set, option) in [(!column.cached, "cache=none"), (column.actimeo, ACTIMEO_OPTION)] {
+        for (is_set, option) in [
+            (!column.cached, "cache=none"),
+            (column.actimeo, ACTIMEO_OPTION),
+            (column.async_write, "async_write"),
+        ] {
             if is_set {
                 options.extra.extend(["-o", option].map(str::to_owned));
             }
@@ -276,10 +303,14 @@ impl<'a> Clusters<'a> {
             return Ok(Rc::clone(cluster));
         }
         let dir = clusters.join(format!("cluster-{}", self.up.len()));
+        let suffixes = ["", ACTIMEO, ASYNC_WRITE, &[ACTIMEO, ASYNC_WRITE].concat()];
         let mut options = UpOptions {
             replicas: kind.replicas,
             durability: kind.durability,
-            clients: CLIENTS.map(|name| [name.to_owned(), [name, ACTIMEO].concat()]).concat(),
+            clients: CLIENTS
+                .iter()
+                .flat_map(|name| suffixes.iter().map(move |it| [*name, it].concat()))
+                .collect(),
             ..UpOptions::new(&dir)
         };
         let last = kind.replicas - 1;
@@ -368,6 +399,8 @@ mod tests {
             "ro-lookup-nocache",
             "nr-relatime-nocache",
             "nr-actimeo",
+            "relatime-async-write",
+            "strict-actimeo-async-write-replicated",
             "ro-lookup-n7-nocache-actimeo-replicated",
             "ro-lookup-n7-nocache-replicated+down",
         ];

@@ -35,9 +35,9 @@ pub(crate) struct Chosen {
     pids: Vec<(String, String)>,
     /// Own columns: strict, relatime, ro-lookup, nr, nr-relatime, nr-ro-lookup, each also with the
     /// suffixes -nocache (-o cache=none, which strict and nr always have), -actimeo (caches like
-    /// NFS, for 60 s) and -replicated (no fsync before votes), in this order; ext4, passthrough
-    /// and passthrough-direct (bypasses the page cache). With +down or +ROLE at the end, one backup
-    /// is down or Byzantine
+    /// NFS, for 60 s), -async-write (-o async_write) and -replicated (no fsync before votes), in
+    /// this order; ext4, passthrough and passthrough-direct (bypasses the page cache). With +down
+    /// or +ROLE at the end, one backup is down or Byzantine
     #[arg(
         long,
         value_name = "NAME,NAME",

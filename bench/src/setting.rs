@@ -7,7 +7,7 @@ use serde::Serialize;
 /// The cache and the durability of a column, each in a word or two.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub(crate) struct Setting {
-    /// For bftfs the value of `-o cache=`, and `actimeo` if that is set.
+    /// For bftfs the value of `-o cache=`, and `actimeo` and `async_write` if they are set.
     pub cache: &'static str,
     /// For bftfs that of the cluster file.
     pub durability: &'static str,

@@ -13,7 +13,7 @@ use bftfs_dev::harness::machine;
 use bftfs_dev::harness::output::{RunPaths, table};
 use bftfs_dev::harness::progress::Progress;
 use bftfs_dev::{MountGuard, MountMode, say};
-use clap::{Args, ValueEnum as _};
+use clap::{Args, ValueEnum};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -31,6 +31,7 @@ const RUN_LIMIT: Duration = Duration::from_secs(600);
 const TRIAL_OPERATIONS: u64 = 40;
 /// The file of 256 KiB stays delegated, but each block that was only written is dropped.
 const LITTLE_MEMORY: &[&str] = &["--own-bytes", "400K", "-o", "cache=all"];
+const ASYNC_WRITE: &str = "async-write";
 
 /// Operations that every mount must support.
 const ALWAYS: [&str; 8] =
@@ -40,6 +41,30 @@ const IF_OFFERED: [&str; 6] =
     ["mapread", "mapwrite", "invalidate", "posix_fallocate", "punch_hole", "copy_file_range"];
 /// The messages by which fsx reports an unsupported operation.
 const UNSUPPORTED_MESSAGES: [&str; 4] = ["EOPNOTSUPP", "ENOSYS", "ENODEV", "does not support"];
+
+/// How the file system is mounted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Mode {
+    Strict,
+    Relatime,
+    /// With little memory
+    RoLookup,
+    /// The default with -o async_write, on a new file that is not delegated
+    AsyncWrite,
+}
+
+impl Mode {
+    /// Its name, and the mode and the arguments of its mount.
+    fn mount(self) -> (&'static str, MountMode, &'static [&'static str]) {
+        let named = |mode: MountMode, arguments: &'static [_]| (mode.name(), mode, arguments);
+        match self {
+            Self::Strict => named(MountMode::Strict, &[]),
+            Self::Relatime => named(MountMode::Relatime, &[]),
+            Self::RoLookup => named(MountMode::RoLookup, LITTLE_MEMORY),
+            Self::AsyncWrite => (ASYNC_WRITE, MountMode::Relatime, &["-o", "async_write"]),
+        }
+    }
+}
 
 /// Options of `bftfs-bench fsx`.
 #[derive(Debug, Args)]
@@ -52,7 +77,7 @@ pub struct FsxOptions {
     seed: u64,
     /// Test only these modes [default: all]
     #[arg(long = "mode", value_name = "MODE,MODE", value_delimiter = ',', value_enum)]
-    modes: Vec<MountMode>,
+    modes: Vec<Mode>,
     #[command(flatten)]
     paths: RunPaths,
 }
@@ -84,7 +109,7 @@ struct Exercise {
 pub fn exercise(options: &FsxOptions) -> Result<()> {
     let program = tool::installed("fsx", VERSION)?;
     let testbed = Testbed::start(&options.paths)?;
-    let modes = if options.modes.is_empty() { MountMode::value_variants() } else { &options.modes };
+    let modes = if options.modes.is_empty() { Mode::value_variants() } else { &options.modes };
     let seeds = options.operations.div_ceil(RUN_OPERATIONS);
     let progress = Progress::new(modes.len() * usize::try_from(seeds)?);
     let mut settings = machine::describe();
@@ -92,8 +117,8 @@ pub fn exercise(options: &FsxOptions) -> Result<()> {
     // All modes run concurrently on one file system, which gives the replicas more to agree on.
     let mut mounts = Vec::new();
     for mode in modes {
-        let arguments = if *mode == MountMode::RoLookup { LITTLE_MEMORY } else { &[] };
-        mounts.push((mode.name(), testbed.mount_with(mode.name(), *mode, arguments)?));
+        let (name, mode, arguments) = mode.mount();
+        mounts.push((name, testbed.mount_with(name, mode, arguments)?));
     }
     let exercises = thread::scope(|scope| {
         let begin = |(mode, mount): &(_, MountGuard)| {
@@ -144,21 +169,24 @@ impl Report {
 /// The program, with its directories for one mount.
 struct Fsx<'a> {
     program: &'a Path,
-    dir: PathBuf,
+    file: PathBuf,
     logs: PathBuf,
 }
 
 impl<'a> Fsx<'a> {
-    /// Uses a new directory on the mount.
+    /// Uses a new directory on the mount, or for [`ASYNC_WRITE`] the root, which is not delegated.
     fn new(program: &'a Path, testbed: &Testbed, mount: &Path, mode: &str) -> Result<Self> {
         let dir = mount.join(mode);
         fs::create_dir(&dir).with_context(|| format!("cannot make {}", dir.display()))?;
-        Ok(Self { program, dir, logs: testbed.cluster.directory(&format!("log-{mode}"))? })
+        let file = if mode == ASYNC_WRITE { mount.join("file") } else { dir.join("file") };
+        Ok(Self { program, file, logs: testbed.cluster.directory(&format!("log-{mode}"))? })
     }
 
     fn exercise(&self, options: &FsxOptions, progress: &Progress, mode: &str) -> Result<Exercise> {
         let mut done = Exercise::default();
         let mut supported = ALWAYS.to_vec();
+        // A file is new only until its last close.
+        supported.retain(|operation| mode != ASYNC_WRITE || *operation != "close_open");
         for operation in IF_OFFERED {
             let finished = self.run(&["write", operation], options.seed, TRIAL_OPERATIONS)?;
             match finished.success() {
@@ -197,10 +225,13 @@ impl<'a> Fsx<'a> {
     fn run(&self, operations: &[&str], seed: u64, count: u64) -> Result<Finished> {
         let config = self.logs.join("fsx.toml");
         fs::write(&config, weights(operations))?;
+        if self.file.exists() {
+            fs::remove_file(&self.file)?;
+        }
         let mut fsx = Command::new(self.program);
         fsx.arg("-f").arg(&config).arg("-P").arg(&self.logs);
         fsx.args(["-S", &seed.to_string(), "-N", &count.to_string()]);
-        fsx.arg(self.dir.join("file")).env_remove("RUST_BACKTRACE");
+        fsx.arg(&self.file).env_remove("RUST_BACKTRACE");
         run(&mut fsx, &self.logs.join("run"), RUN_LIMIT)
     }
 }

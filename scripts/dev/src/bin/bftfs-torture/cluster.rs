@@ -41,7 +41,7 @@ pub(crate) const GOOD_LINK: Link =
 pub(crate) const CONFINED: usize = 2;
 /// The options of each mount from level 4. With little memory, it drops most of a large file.
 const OPTIONS: [&[&str]; MOUNTS.len()] =
-    [&["-o", "async_append,compress"], &[], &["--own-bytes", "16M"]];
+    [&["-o", "async_append,async_write,compress"], &[], &["--own-bytes", "16M"]];
 const SUBTREE: &str = "work";
 /// The mount that runs the earlier release in a mixed cluster, and all hosts that do.
 pub(crate) const OLD_MOUNT: usize = 1;
