@@ -28,6 +28,9 @@ use report::{Case, Points, Report};
 /// Minimum number of steps per thread, so that the threads overlap.
 const STEPS_MIN: usize = 5;
 
+/// The ordinary requests that a session has in flight. It keeps its last slot for urgent ones.
+pub(crate) const IN_FLIGHT_MAX: u16 = bftfs_proto::config::SESSION_SLOTS - 1;
+
 /// Options of `bftfs-bench micro`.
 #[derive(Debug, Args)]
 pub(crate) struct Options {
@@ -38,7 +41,7 @@ pub(crate) struct Options {
         long,
         value_name = "N,N",
         value_delimiter = ',',
-        default_values_t = [1, 10, 64],
+        default_values_t = [1, 10, IN_FLIGHT_MAX],
         value_parser = clap::value_parser!(u16).range(1..=1024)
     )]
     in_flight: Vec<u16>,

@@ -69,7 +69,7 @@ enum Part {
     Service,
     /// Writes with fsync
     Fsync,
-    /// Ordered writes, 64 in flight
+    /// Ordered writes, 63 in flight
     Ordered,
     /// The Andrew benchmark
     Andrew,

@@ -27,7 +27,7 @@ const LOG: &str = "logs/log";
 const DIRECTORY_FILES: usize = 50;
 const FILE_BYTES: usize = 8 << 10;
 const WRITE_BYTES: usize = 4 << 10;
-const IN_FLIGHT: usize = 64;
+const IN_FLIGHT: usize = crate::micro::IN_FLIGHT_MAX as usize;
 const WRITES_EACH: usize = 100;
 /// The interval of schedules, of which only the first snapshot is wanted.
 const EVERY_SECS: u64 = 3650 * 24 * 3600;
