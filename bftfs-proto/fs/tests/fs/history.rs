@@ -24,3 +24,4 @@ mod sizing;
 mod times;
 mod twin;
 mod work;
+mod years;
