@@ -119,7 +119,7 @@ impl<C: Backend> Fuse<C> {
         call.map(move |result| {
             match volume.connection().take_written(ino).filter(|_| result.is_ok()) {
                 Some((after, start)) => {
-                    volume.attribute_cache().written(&after, start.as_deref(), asked)
+                    volume.attribute_cache().written(&after, start.as_deref(), asked);
                 }
                 None => volume.attribute_cache().changed(ino),
             }
