@@ -235,7 +235,7 @@ shell_scripts() {
     local scripts
     mapfile -t scripts < <(grep -lE '^#(!.*\b(ba)?sh\b| shellcheck shell=bash)' \
         .ci/* scripts/* scripts/debian/* scripts/suites/workloads/* \
-        scripts/dev/tests/e2e/{checker.sh,recipes/*} 2>/dev/null)
+        scripts/dev/tests/e2e/{checker.sh,recipes/*,years/*.sh} 2>/dev/null)
     shellcheck --external-sources "${scripts[@]}"
 }
 export -f no_std shell_scripts

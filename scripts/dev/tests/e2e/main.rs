@@ -69,3 +69,4 @@ mod transcript;
 mod unlinked;
 mod upgrade;
 mod workload;
+mod years;
