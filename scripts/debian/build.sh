@@ -61,6 +61,7 @@ llvm_profdata() {
 # Real programs such as git and SQLite are left out, so that they can show what tuning gains.
 run_training() {
     local columns=relatime,strict,strict-actimeo-replicated,ro-lookup-nocache-actimeo-replicated
+    columns+=,strict-actimeo-async-write-replicated
     "$1" andrew --runs 1 --columns "$columns"
     "$1" micro --columns relatime,strict,strict-replicated --in-flight 1,32 --count 600 \
         --rounds 1 --mebibytes 128
