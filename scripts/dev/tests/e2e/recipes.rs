@@ -109,6 +109,11 @@ mod long {
     }
 
     #[test]
+    fn the_search_for_expired_files_outlasts_a_directory() {
+        follow("vanished", 0);
+    }
+
+    #[test]
     fn evidence_outlasts_an_outage() {
         follow("evidence", OUTAGE_SECS);
     }

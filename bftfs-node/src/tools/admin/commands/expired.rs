@@ -17,6 +17,9 @@ use crate::tools::admin::connection::past::{UNEXPECTED, directory};
 use crate::tools::admin::wording::history::NEEDS_LEVEL_5;
 use crate::tools::{progress::progress_names, text::shown};
 
+/// The longest path that rm(1) takes. At a much longer one, xargs(1) drops the rest of the list.
+const PATH_BYTES_MAX: usize = 4095;
+
 #[derive(Args)]
 pub(super) struct Expired {
     #[command(flatten)]
@@ -40,11 +43,16 @@ pub(super) fn expired(session: &Session, options: &Expired, as_json: bool) -> an
     let (roots, bar) = (roots.collect::<BTreeSet<_>>(), progress_names("searching"));
     // For each name on the way down: its inode, the last cookie below it, the length of its path,
     // and whether it is to be listed.
-    let mut open = vec![(top, 0, path.len(), false)];
+    let (mut open, mut has_long) = (vec![(top, 0, path.len(), false)], false);
     while let Some(&(directory, after, ..)) = open.last() {
         let question = HistoryQuestion::Expired { directory, after, older_than_secs };
         let part = match session.send(Operation::AskHistory(question))? {
             Ok(Response::Expired(part)) => part,
+            // It was removed since the last answer.
+            Err(Errno::ESTALE) if open.len() > 1 => {
+                open.pop();
+                continue;
+            }
             Err(Errno::EOPNOTSUPP) => bail!(NEEDS_LEVEL_5),
             Err(Errno::EACCES) => bail!("this needs an administrator whose rule lets it be root"),
             Err(errno) => bail!("cannot search {quoted}: {errno}"),
@@ -57,7 +65,10 @@ pub(super) fn expired(session: &Session, options: &Expired, as_json: bool) -> an
                 bar.inc(1);
                 open.push((ino, it.cookie, length, is_listed));
                 path.extend([b"/", &it.name[..]].concat());
-                open.push((it.ino, 0, path.len(), it.is_expired && !roots.contains(&it.ino)));
+                let is_due = it.is_expired && !roots.contains(&it.ino);
+                let is_long = null && path.len() > PATH_BYTES_MAX;
+                has_long |= is_due && is_long;
+                open.push((it.ino, 0, path.len(), is_due && !is_long));
             } else if is_listed {
                 let text = format!("/{}", shown(&path));
                 let object = as_json.then(|| json!({ "path": text, "inode": ino }).to_string());
@@ -70,5 +81,8 @@ pub(super) fn expired(session: &Session, options: &Expired, as_json: bool) -> an
         }
     }
     bar.finish_and_clear();
+    if has_long {
+        eprintln!("warning: paths of more than {PATH_BYTES_MAX} bytes are left out with --null");
+    }
     Ok(io::stdout().flush()?)
 }

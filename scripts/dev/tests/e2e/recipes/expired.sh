@@ -53,3 +53,12 @@ admin release cases/held
 admin close cases/open
 remove_all
 [[ $(names) == 'confined confined/bob' ]]
+
+# A path that is too long for xargs keeps no later name from being removed.
+python3 -c 'import os
+os.chdir("a/cases")
+for name in ["deep"] + 520 * [255 * "d"]: os.mkdir(name); os.chdir(name)'
+touch a/cases/later
+admin close cases
+(set +x; remove_all 2>said) || { cut -c-80 said; false; }
+[[ ! -e a/cases/later && $(grep -c 'more than 4095 bytes' said) == 1 ]]
