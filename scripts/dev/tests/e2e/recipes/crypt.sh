@@ -1,7 +1,8 @@
 # shellcheck shell=bash
 PATH=$(dirname "$PAGE")/../scripts:$PATH
 store() { recipe 'copy 20 secret:20'; }
-check() { recipe 'lsf -R'; }
+# A trace would have the texts of the recipe's errors.
+check() { (set +x; recipe 'lsf -R'); }
 fetch() { recipe 'secret:20 fetched'; }
 audit() { recipe 'secret:20 audited'; }
 
@@ -77,8 +78,11 @@ fails 'No such file' check
 rclone --config crypt.conf --crypt-remote b/secrets --no-unicode-normalization copy 20 secret:20
 store
 fails 'is not closed' check
+admin close secrets
+fails 'is not frozen' check
 close
 check
+refused tee -a "$(find b/secrets -type f -size +1M)"
 
 # Another source of that name now replaces nothing. Other directories keep their grace.
 echo other >20/large

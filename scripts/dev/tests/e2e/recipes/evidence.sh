@@ -79,6 +79,12 @@ python3 -c 'import os; os.open("b/cases/17/twin", os.O_CREAT | os.O_WRONLY, 0)'
 close
 keeps_source '17/twin is not closed'
 rm b/cases/17/twin
+
+# His next one stays writable, so he could append to it.
+cp 17/twin b/cases/17
+close
+keeps_source '17/twin is not frozen'
+admin erase cases/17/twin
 store
 close
 cp -a 17 original
@@ -103,6 +109,8 @@ start with rsync --bwlimit=100 for_path 17/more '--no-g --inplace'
 await test -s b/cases/17/more/image
 interrupt KILL
 refused for_path 17/more '--no-g --inplace'
+fails 'image is not frozen' for_path 17/more 'rm -rf 17'
+chmod a-w a/cases/17/more/image
 fails differ for_path 17/more 'rm -rf 17'
 mv 17/more 17/again
 for_path 17/again '--no-g --inplace'

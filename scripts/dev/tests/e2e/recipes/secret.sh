@@ -27,7 +27,8 @@ recipe '-C restored'
 same 19 restored/19
 
 # The source stays while the archive has its grace.
-remove() { recipe 'rm -rf 19'; }
+# A trace would have the texts of the recipe's errors.
+remove() { (set +x; recipe 'rm -rf 19'); }
 fails 'is not closed' remove
 
 # The search finds what is not encrypted.
@@ -55,7 +56,10 @@ fails '' bash -c "$(printed 'rm -rf 19' | sed 's,/a/,/b/,g')"
 admin erase uploads/19.tar.age
 cp a/free.age $archive
 fails 'is not closed' remove
-rm -f $archive
+chmod u+w $archive
+admin close uploads
+fails 'not frozen' remove
+admin erase uploads/19.tar.age
 
 store
 recipe 'admin close uploads'
