@@ -122,18 +122,20 @@ impl Writer<'_> {
     /// Notes that this administrator asks for a change that is possible now. Returns the answer if
     /// more of them have to, and nothing if the change is to be made.
     pub(crate) fn ask(&mut self, change: &Operation) -> Result<Option<Response>, Errno> {
-        self.ask_and_log(change, change)
+        self.ask_and_log(change, Some(change))
     }
 
-    /// The same for a change that the log has in another form.
+    /// The same for a change that the log has in another form, or not at all.
     pub(crate) fn ask_and_log(
         &mut self,
         change: &Operation,
-        logged: &Operation,
+        logged: Option<&Operation>,
     ) -> Result<Option<Response>, Errno> {
         match self.count_request(change)? {
             Tally::Enough(others) => {
-                self.log_change(logged, others);
+                if let Some(logged) = logged {
+                    self.log_change(logged, others);
+                }
                 Ok(None)
             }
             Tally::Waits { asked, needed } => Ok(Some(Response::Requested { asked, needed })),

@@ -13,7 +13,6 @@ use bytes::Bytes;
 use super::retention::{self, permit};
 use super::terms::Terms;
 use super::{HistoryChange, LegalHold, keys};
-use crate::admin::requests::Tally;
 use crate::attributes::{Ino, ROOT};
 use crate::errno::Errno;
 use crate::layout::{self, Dentry, Inode, TARGET_BYTES_MAX, table};
@@ -142,7 +141,7 @@ impl Writer<'_> {
         change: impl Fn(Bytes) -> HistoryChange,
     ) -> Result<Option<Response>, Errno> {
         let with = |path| Operation::ChangeHistory(change(path));
-        self.ask_and_log(&with(path.clone()), &with(shortened(path)))
+        self.ask_and_log(&with(path.clone()), Some(&with(shortened(path))))
     }
 
     /// EBUSY until the files below a directory can find it.
@@ -191,10 +190,7 @@ impl Writer<'_> {
     pub(super) fn close_path(&mut self, path: &Bytes, request: &Operation) -> Outcome {
         let Place { top, dentry: Dentry { ino, .. }, .. } = self.reader().place(path)?;
         self.index_for(ino, request)?;
-        Ok(match self.count_request(request)? {
-            Tally::Enough(_) => self.end_graces(ino, top),
-            Tally::Waits { asked, needed } => Response::Requested { asked, needed },
-        })
+        Ok(self.ask_and_log(request, None)?.unwrap_or_else(|| self.end_graces(ino, top)))
     }
 
     /// Nothing that is at or below this file now has a grace again.
