@@ -102,7 +102,7 @@ impl<C: Backend> Fuse<C> {
         })
     }
 
-    /// A close that may send a new file. Its times were only guessed while its writes were queued.
+    /// A close that may send a new file. The mount keeps what that tells of the file.
     pub(super) fn closing(
         &self,
         node: INodeNo,

@@ -90,7 +90,7 @@ impl FileClient {
 
     /// The same for writes at any offset, without `append`, to a file that this client makes
     /// outside delegated and retained directories, until its last close. They are sent when a call
-    /// waits for them, or after [`BehindSettings::commit_nanos`]. Reads and stat do not wait. For
+    /// waits for them, or after [`BehindSettings::commit_nanos`]. Reads do not wait. For
     /// `stale_nanos` after the creation, reads may lack what other clients have written.
     pub fn enable_async_write(&mut self, stale_nanos: u64) {
         self.behind.appends.batching = Some(stale_nanos);

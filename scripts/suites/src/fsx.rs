@@ -171,6 +171,8 @@ struct Fsx<'a> {
     program: &'a Path,
     file: PathBuf,
     logs: PathBuf,
+    /// The start of its configuration.
+    settings: &'static str,
 }
 
 impl<'a> Fsx<'a> {
@@ -179,7 +181,10 @@ impl<'a> Fsx<'a> {
         let dir = mount.join(mode);
         fs::create_dir(&dir).with_context(|| format!("cannot make {}", dir.display()))?;
         let file = if mode == ASYNC_WRITE { mount.join("file") } else { dir.join("file") };
-        Ok(Self { program, file, logs: testbed.cluster.directory(&format!("log-{mode}"))? })
+        // A stat after each write would send it before another can join it.
+        let settings = if mode == ASYNC_WRITE { "nosizechecks = true\n" } else { "" };
+        let logs = testbed.cluster.directory(&format!("log-{mode}"))?;
+        Ok(Self { program, file, logs, settings })
     }
 
     fn exercise(&self, options: &FsxOptions, progress: &Progress, mode: &str) -> Result<Exercise> {
@@ -224,7 +229,7 @@ impl<'a> Fsx<'a> {
     /// Executes `count` of these operations, with equal weights, on a new file.
     fn run(&self, operations: &[&str], seed: u64, count: u64) -> Result<Finished> {
         let config = self.logs.join("fsx.toml");
-        fs::write(&config, weights(operations))?;
+        fs::write(&config, [self.settings, &weights(operations)].concat())?;
         if self.file.exists() {
             fs::remove_file(&self.file)?;
         }

@@ -25,6 +25,7 @@ use bftfs_proto::types::Mono;
 use bytes::Bytes;
 
 use crate::attributes::{Attributes, Ino, ROOT, Time};
+use crate::caching::pieces::FileRange;
 use crate::call::Call;
 use crate::errno::Errno;
 use crate::layout::FILE_BYTES_MAX;
@@ -135,27 +136,20 @@ impl Appends {
     }
 
     /// The response to a read, if the batch of its file is enough for that.
-    pub(crate) fn read(&self, now: Mono, ino: Ino, operation: &Operation) -> Option<Response> {
-        let &Operation::Read { offset, length, .. } = operation else { return None };
+    pub(crate) fn read(
+        &self,
+        now: Mono,
+        range @ (ino, offset, length): FileRange,
+    ) -> Option<Response> {
         let (batch, end) = (self.batch(ino)?, offset.saturating_add(length.into()));
         let is_enough = now < batch.blank_until || batch.parts.covering(offset, end).is_some();
-        is_enough.then(|| Response::Data(batch.parts.cover(offset, end, Vec::new()).into()))
+        is_enough.then(|| Response::Data(self.cover(range, Vec::new()).into()))
     }
 
-    /// Adds the batch of a file to the replicas' answer to a read of contents or attributes.
-    pub(crate) fn cover(&self, ino: Ino, operation: &Operation, response: &mut Response) {
-        let Some(Batch { parts, .. }) = self.batch(ino) else { return };
-        if let Response::Attributes(found) = response {
-            let time = self.queues[&ino].attributes.mtime;
-            (found.mtime, found.ctime) = (time.max(found.mtime), time.max(found.ctime));
-            found.size = found.size.max(parts.end());
-            found.blocks = found.blocks.max(parts.bytes / 512);
-        } else if let (&Operation::Read { offset, length, .. }, Response::Data(data)) =
-            (operation, response)
-        {
-            let end = offset.saturating_add(length.into());
-            *data = parts.cover(offset, end, data.to_bytes().into()).into();
-        }
+    /// Adds the batch of a file to the replicas' answer to a read.
+    pub(crate) fn cover(&self, (ino, offset, length): FileRange, data: Vec<u8>) -> Vec<u8> {
+        let Some(batch) = self.batch(ino) else { return data };
+        batch.parts.cover(offset, offset.saturating_add(length.into()), data)
     }
 
     /// Whether a file has appends that the replicas have not confirmed.

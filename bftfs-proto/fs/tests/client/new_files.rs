@@ -4,9 +4,11 @@ use bftfs_fs::behind::Rescue;
 use bftfs_fs::client::{FileCall, OpenId};
 use bftfs_fs::history::HistoryChange;
 use bftfs_fs::{
-    Credentials, Errno, Ino, LEVEL, Operation, Outcome, ROOT, RenameMode, Response, Touch,
+    Credentials, Errno, Ino, LEVEL, Operation, Outcome, ROOT, RegisteredClient, RenameMode,
+    Response, Rule, Touch,
 };
 use bftfs_proto::client::How;
+use bftfs_proto::types::ClientId;
 use fastrand::Rng;
 
 use crate::rig::calls::{
@@ -78,9 +80,8 @@ fn gaps_keep_and_show_what_another_mount_wrote() {
         put(&mut rig, other, &[(0, "0"), (2, "2"), (6, "6")]);
         let before = rig.requests.len();
         assert_eq!(get(&mut rig, file, 0, 20), b"0a2b\0c6\0d");
-        assert_eq!(attributes(rig.call(0, stat(file.ino))).size, 9);
         put(&mut rig, other, &[(9, "9")]);
-        assert_eq!(attributes(rig.call(0, stat(file.ino))).size, 10);
+        assert_eq!(get(&mut rig, file, 8, 20), b"d9");
         assert_eq!(rig.requests[before..].iter().filter(|it| it.how != How::Read).count(), 1);
         assert_eq!(rig.call(0, file.sync()), DONE);
         assert_eq!((rig.contents(file.ino), rig.sent(WRITES)), ("0a2b\0c6\0d9".into(), 4 + 2));
@@ -113,14 +114,13 @@ fn with_stale_reads_a_new_file_counts_as_empty_until_it_is_old_or_locked_or_open
 fn a_read_is_repeated_if_the_writes_are_sent_behind_its_back() {
     let (mut rig, file) = maker(Rig::new(), 0);
     put(&mut rig, file, &[(1, "a")]);
-    rig.hold(kind!(Read | Getattr));
-    let looks = [file.read(0, 9, Touch::Never), stat(file.ino)].map(|call| rig.start(0, call));
-    rig.held::<2>().into_iter().for_each(|id| rig.execute(id));
+    rig.hold(kind!(Read));
+    let read = rig.start(0, file.read(0, 9, Touch::Never));
+    rig.execute(rig.held::<1>()[0]);
     assert_eq!(rig.call(0, file.sync()), DONE);
     put(&mut rig, file, &[(0, "b")]);
     rig.resume();
-    let [read, found] = looks.map(|ticket| rig.outcome(ticket));
-    assert_eq!((data(read), attributes(found).size), (b"ba".into(), 2));
+    assert_eq!(data(rig.outcome(read)), b"ba");
 }
 
 #[test]
@@ -193,7 +193,7 @@ fn other_files_and_other_writes_wait_as_before() {
     rig.outside(crate::rig::calls::write(old, 0, "old")).unwrap();
     let waiting = [rig.create(0, audit, "f"), rig.create(0, ROOT, "old"), exempt];
     let early = [rig.create(0, shared, "f"), rig.create(0, shared, "g")];
-    assert_eq!(rig.sent(kind!(RetainedTop)), 2, "one for each directory");
+    assert_eq!(rig.sent(kind!(RetainedTop)), 3, "one for each directory");
     let part = |append| Operation::Write { ino: new.ino, offset: 0, append, data: "a".into() };
     let synced = FileCall::Change { open: new.open, parts: vec![part(false)], synced: true };
     rig.hold(WRITES);
@@ -205,6 +205,30 @@ fn other_files_and_other_writes_wait_as_before() {
     early.into_iter().for_each(|file| put(&mut rig, file, &[(3, "a")]));
     rig.resume();
     assert_eq!(rig.call(0, write(new, u64::MAX / 2, "a")), Err(Errno::EFBIG));
+}
+
+#[test]
+fn the_root_of_a_confined_client_may_be_retained() {
+    let mut rig = Rig::new();
+    let retain = HistoryChange::Retain { name: "audit".into(), period_secs: 3600, owner: None };
+    rig.administer(Operation::ChangeHistory(retain)).unwrap();
+    let subtree = Some(attributes(rig.call(1, lookup("audit"))).ino);
+    let rule = Some(Rule { subtree, ..Rule::default() });
+    let record = RegisteredClient { rule, ..RegisteredClient::default() };
+    assert_eq!(rig.administer(Operation::SetClient { client: ClientId(1), record }), DONE);
+    let (mut rig, file) = maker(rig, 0);
+    put(&mut rig, file, &[(0, "first")]);
+    assert_eq!(rig.call(0, write(file, 0, "again")), Err(Errno::EPERM));
+}
+
+/// git records what fstat gives before the close, and later takes other times for a change.
+#[test]
+fn a_stat_gives_the_times_that_the_file_keeps() {
+    let (mut rig, file) = maker(Rig::new(), 0);
+    put(&mut rig, file, &[(0, "a")]);
+    let before = attributes(rig.call(0, stat(file.ino)));
+    assert_eq!(rig.call(0, file.flush(1)), DONE);
+    assert_eq!(attributes(rig.call(0, stat(file.ino))), before);
 }
 
 #[test]

@@ -53,7 +53,7 @@ const NEW_FILE: &str = r#"
         sub g { sysseek $_[0], 0, 0; sysread $_[0], my $data, 99; is $data, $_[1] }
         sysopen my $mine, "a/new", O_RDWR | O_CREAT or die;
         p $mine, 6, "gh"; p $mine, 0, "ab"; p $mine, 1, "B"; p $mine, 4, "e";
-        g $mine, "aB..e.gh"; is -s $mine, 8;
+        g $mine, "aB..e.gh";
         sysopen my $other, "b/new", O_RDWR or die;
         g $other, ""; p $other, 2, "X";
         close $mine or die "close: $!";

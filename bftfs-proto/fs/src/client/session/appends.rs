@@ -4,8 +4,9 @@
 //! files (`behind/appends.rs`). A call that has only a name finds its file first, and waits here.
 //! So does an unlink, since an append begins the period of a retained file.
 //!
-//! Writes to new files are kept there too, and are sent later. Reads and stat do not wait for them:
-//! the bytes are laid over the replicas' answer, which has what other clients wrote.
+//! Writes to new files are kept there too, and are sent later. Reads do not wait for them: the
+//! bytes are laid over the replicas' answer, which has what other clients wrote. A stat waits:
+//! only the replicas know the times that the file will keep.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
@@ -47,8 +48,8 @@ pub(super) struct Appended {
     names: Vec<Name>,
     awaited: Vec<Ino>,
     has_sought_room: bool,
-    /// The file and the number of the batch that its read has overtaken.
-    overtaken: Option<(Ino, u64)>,
+    /// The number of the batch that its read has overtaken.
+    overtaken: Option<u64>,
 }
 
 impl Appended {
@@ -72,8 +73,9 @@ impl Appended {
 impl Step<'_> {
     /// A hold can end the grace of a retained file, so its overwrites have to wait. No directory
     /// ever becomes retained, and no file moves into one. The question travels beside the create.
+    /// It is also asked of the root, which for a confined client may be any directory.
     pub(super) fn ask_for_retention(&mut self, call: &Call) {
-        if let Some(ino) = directory_of(&call.operation).filter(|ino| *ino != ROOT)
+        if let Some(ino) = directory_of(&call.operation)
             && self.behind.appends.batching.is_some()
             && !self.behind.owns(ino)
             && !self.session.files.unretained.contains(&ino)
@@ -107,23 +109,21 @@ impl Step<'_> {
         }
     }
 
-    /// Has a read of contents or attributes pass the batch of its file. Otherwise returns the job.
+    /// Has a read pass the batch of its file. Otherwise returns the job.
     pub(super) fn overtake_batch(&mut self, mut job: Box<Job>) -> Option<Box<Job>> {
-        let (Operation::Getattr { ino } | Operation::Read { ino, .. }) = job.call.operation else {
+        let Operation::Read { ino, offset, length, .. } = job.call.operation else {
             return Some(job);
         };
         let (appends, now) = (&mut self.behind.appends, self.session.now);
-        if let Some(data) = appends.read(now, ino, &job.call.operation) {
+        if let Some(data) = appends.read(now, (ino, offset, length)) {
             self.conclude(job, Ok(Ok(data)));
             return None;
         }
         let Some(batch) = appends.sole_batch(ino) else { return Some(job) };
-        (job.appended.overtaken, appends.overtaker) = (Some((ino, batch)), Some(job.ticket));
-        let mut call = job.call.clone();
+        (job.appended.overtaken, appends.overtaker) = (Some(batch), Some(job.ticket));
         // The writes will be executed later, and make the atime due again.
-        if let Operation::Read { touch, .. } = &mut call.operation {
-            *touch = Touch::Never;
-        }
+        let read = Operation::Read { ino, offset, length, touch: Touch::Never };
+        let call = call_of(&job.call.credentials, read);
         self.send(job, State::Sent, call, How::Read);
         None
     }
@@ -131,10 +131,15 @@ impl Step<'_> {
     /// Adds the batch that a job has overtaken to its answer. False if that was sent meanwhile: the
     /// answer may or may not have it.
     pub(super) fn cover(&self, job: &mut Job, answer: &mut Answer) -> bool {
-        let (Some((ino, batch)), Ok(Ok(response))) = (job.appended.overtaken.take(), answer) else {
+        let (
+            Some(batch),
+            &Operation::Read { ino, offset, length, .. },
+            Ok(Ok(Response::Data(data))),
+        ) = (job.appended.overtaken.take(), &job.call.operation, answer)
+        else {
             return true;
         };
-        self.behind.appends.cover(ino, &job.call.operation, response);
+        *data = self.behind.appends.cover((ino, offset, length), data.to_bytes().into()).into();
         self.behind.appends.sole_batch(ino) == Some(batch)
     }
 
@@ -151,9 +156,8 @@ impl Step<'_> {
             return None;
         }
         let seen = file.seen?;
-        let is_unretained = |it| it == ROOT || files.unretained.contains(&it);
         let is_batched = matches!(job.call.operation, Operation::Write { append: false, .. })
-            && file.made_in.is_some_and(is_unretained)
+            && file.made_in.is_some_and(|it| files.unretained.contains(&it))
             && seen.mode & SET_ID == 0;
         let blank_until =
             if (file.changes, seen.size) == (1, 0) { file.blank_until } else { Mono(0) };
