@@ -46,8 +46,8 @@ pub struct Cli {
     /// until the file is opened or locked. It excludes allow_other. With async_append, writes at
     /// the end of a file return before the replicas have them. With async_write, so do all writes
     /// to a new file, which are sent at close, at fsync or after a second. Both exclude sync. With
-    /// snapshot, the mount shows that snapshot,
-    /// read-only and with the inode numbers of the live files.
+    /// snapshot, the mount shows that snapshot, read-only and with the inode numbers of the live
+    /// files.
     /// uidmap=LOCAL:CLUSTER:COUNT and gidmap=LOCAL:CLUSTER:COUNT map a range of ids of this machine
     /// to one of the cluster, and can be repeated. Other ids show as nobody, and get no access.
     /// The option compress sends large writes compressed, for thin links. Their sizes on the

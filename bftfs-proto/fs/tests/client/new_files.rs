@@ -193,7 +193,7 @@ fn other_files_and_other_writes_wait_as_before() {
     rig.outside(crate::rig::calls::write(old, 0, "old")).unwrap();
     let waiting = [rig.create(0, audit, "f"), rig.create(0, ROOT, "old"), exempt];
     let early = [rig.create(0, shared, "f"), rig.create(0, shared, "g")];
-    assert_eq!(rig.sent(kind!(RetainedTop)), 3, "one for each directory");
+    assert_eq!(rig.sent(kind!(RetainedTop)), 5, "one for each directory, or file in the root");
     let part = |append| Operation::Write { ino: new.ino, offset: 0, append, data: "a".into() };
     let synced = FileCall::Change { open: new.open, parts: vec![part(false)], synced: true };
     rig.hold(WRITES);
@@ -209,14 +209,14 @@ fn other_files_and_other_writes_wait_as_before() {
 
 #[test]
 fn the_root_of_a_confined_client_may_be_retained() {
-    let mut rig = Rig::new();
+    let (mut rig, _) = maker(Rig::new(), 0);
     let retain = HistoryChange::Retain { name: "audit".into(), period_secs: 3600, owner: None };
     rig.administer(Operation::ChangeHistory(retain)).unwrap();
     let subtree = Some(attributes(rig.call(1, lookup("audit"))).ino);
     let rule = Some(Rule { subtree, ..Rule::default() });
     let record = RegisteredClient { rule, ..RegisteredClient::default() };
     assert_eq!(rig.administer(Operation::SetClient { client: ClientId(1), record }), DONE);
-    let (mut rig, file) = maker(rig, 0);
+    let file = rig.create(0, ROOT, "log");
     put(&mut rig, file, &[(0, "first")]);
     assert_eq!(rig.call(0, write(file, 0, "again")), Err(Errno::EPERM));
 }

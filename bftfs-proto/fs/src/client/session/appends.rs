@@ -73,13 +73,14 @@ impl Appended {
 impl Step<'_> {
     /// A hold can end the grace of a retained file, so its overwrites have to wait. No directory
     /// ever becomes retained, and no file moves into one. The question travels beside the create.
-    /// It is also asked of the root, which for a confined client may be any directory.
+    /// It is asked anew of the root: an administrator can confine this client to any directory.
     pub(super) fn ask_for_retention(&mut self, call: &Call) {
         if let Some(ino) = directory_of(&call.operation)
             && self.behind.appends.batching.is_some()
             && !self.behind.owns(ino)
-            && !self.session.files.unretained.contains(&ino)
+            && (ino == ROOT || !self.session.files.unretained.contains(&ino))
         {
+            self.session.files.unretained.remove(&ino);
             let question = call_of(&call.credentials, Operation::RetainedTop { ino });
             self.ask(Pending::Retention(ino), question, How::Read);
         }
