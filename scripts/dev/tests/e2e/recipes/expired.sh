@@ -36,8 +36,10 @@ fails 'only one' admin --json expired cases --older-than 0 --null
 
 # Nothing is removed from a local disk, through a mount that follows links, or by half a list.
 mkdir -p local/a/cases/old/many
-TOP=$TOP/local fails 'not mounted' remove_all
-fails 'not mounted' bash -c "$(printed 'admin expired' | sed 's/than 7y/than 0/; s,/a\b,/b,')"
+# A trace would have the text of the recipe's error.
+(set +x; TOP=$TOP/local fails 'not mounted' remove_all)
+on_b=$(printed 'admin expired' | sed 's/than 7y/than 0/; s,/a\b,/b,')
+(set +x; fails 'not mounted' bash -c "$on_b")
 (
     # shellcheck disable=SC2317 # The recipe calls it.
     admin() { printf 'cases/old/one\0cases/old/two'; return 1; }
