@@ -196,6 +196,11 @@ fn no_name_is_taken_to_have_a_receipt_that_it_lacks() {
         admin snapshot remove first; admin snapshot take first
         fails 'a new name' first reused
         gets reused 'big deep late quiet'
+        mkdir -p lapsed/$day/quiet; fails exists admin receipt day t --each --latest 1 --out lapsed
+        admin snapshot schedule next --every 1y --keep 1y
+        until later=$(admin snapshot list | grep -o 'next-[^ ]*Z'); do sleep 0.1; done
+        admin receipt first t --each --out lapsed; admin snapshot remove $day
+        admin receipt next t --each --latest 1 --out lapsed; [[ $(ls lapsed/$later) == quiet ]]
         "#,
     );
 }

@@ -2,11 +2,11 @@
 //! something. A snapshot is compared once, and the list of those names is kept: receipts that are
 //! missing can then be made after the snapshot before it has expired.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
-use std::fs;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::PathBuf;
+use std::{fs, io};
 
 use anyhow::{Context as _, ensure};
 use bftfs_fs::history::{History, SnapshotInfo};
@@ -14,7 +14,7 @@ use bftfs_fs::{Attributes, FileType};
 use bytes::Bytes;
 
 use super::reading::{PATH_BYTES_MAX, Refused};
-use super::{Receipt, STATEMENT, publish, shown_path};
+use super::{Receipt, STATEMENT, cannot_write, publish, shown_path};
 use crate::tools::admin::commands::diff::{compare, has_same_contents};
 use crate::tools::admin::commands::guard::is_restore;
 use crate::tools::admin::connection::past::{Names, Past, directory};
@@ -52,11 +52,15 @@ impl Each<'_> {
             // It was made without `--each`, and has all names.
             return receipt.check_earlier(&receipt.path, &out);
         } else if !list.join("names").exists() {
-            let text = [vec![self.head(past.snapshot)], self.names()?].concat().join(&0);
+            let (lapsed, owed) = self.lapsed()?;
+            let text = [vec![self.head(past.snapshot)], self.names(&owed)?].concat().join(&0);
             publish(&list, Some(&receipt.out), |draft| {
                 fs::write(draft.join("names"), text)?;
                 Ok(fs::File::open(draft.join("names"))?.sync_all()?)
             })?;
+            for list in lapsed {
+                fs::create_dir_all(list.join("done")).with_context(|| cannot_write(&list))?;
+            }
         }
         let text = fs::read(list.join("names"))?;
         let mut names = text.split(|&byte| byte == 0);
@@ -82,10 +86,27 @@ impl Each<'_> {
             }
         }
         if is_done {
-            fs::create_dir_all(done).with_context(|| super::cannot_write(&list))?;
+            fs::create_dir_all(done).with_context(|| cannot_write(&list))?;
         }
         ensure!(failed == 0, "{failed} of its names got no receipt");
         Ok(())
+    }
+
+    /// The lists whose snapshots have gone before they were done, and their names without receipts.
+    /// The next list of the schedule takes those over.
+    fn lapsed(&self) -> io::Result<(Vec<PathBuf>, BTreeSet<Vec<u8>>)> {
+        let (out, mut lists, mut owed) = (&self.receipt.out, Vec::new(), BTreeSet::new());
+        for entry in self.age.and(fs::read_dir(out.join(CHANGED)).ok()).into_iter().flatten() {
+            let (list, snapshot) = entry.map(|it| (it.path(), it.file_name()))?;
+            let is_kept = self.history.snapshots.iter().any(|it| snapshot == *it.name);
+            if !is_kept && !list.join("done").exists() && list.join("names").exists() {
+                let (text, out) = (fs::read(list.join("names"))?, out.join(snapshot));
+                let lacks = |it: &&[u8]| !out.join(OsStr::from_bytes(it)).join(STATEMENT).exists();
+                owed.extend(text.split(|&byte| byte == 0).skip(1).filter(lacks).map(Vec::from));
+                lists.push(list);
+            }
+        }
+        Ok((lists, owed))
     }
 
     /// The snapshot to compare with. Without one, all names get receipts.
@@ -120,7 +141,7 @@ impl Each<'_> {
     }
 
     /// Those that need a receipt, the smallest first, so that huge files keep no others waiting.
-    fn names(&self) -> anyhow::Result<Vec<Vec<u8>>> {
+    fn names(&self, owed: &BTreeSet<Vec<u8>>) -> anyhow::Result<Vec<Vec<u8>>> {
         let (past, path, base) = (self.past, &self.receipt.path, self.base()?);
         // The path may be younger than the schedule.
         let top =
@@ -139,6 +160,7 @@ impl Each<'_> {
                 *sum = sum.saturating_add(visit.map_or(0, |it| weight(it, name)));
             }
             let Some(new) = new else { return Ok(()) };
+            *differs |= owed.contains(name);
             *differs = *differs || old.is_none_or(|old| !is_same(both, &old.file, &new.file));
             Ok(())
         })?;
