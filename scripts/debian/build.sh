@@ -84,7 +84,7 @@ train() (
     printf '%s\nprofile %s\n' "$described" "$(sum <"$1")" >"$1.txt"
 )
 
-# build_tuned FILE COPY: builds the programs with the profile in FILE, and copies it to COPY.
+# build_tuned FILE: builds the programs with the profile in FILE, and keeps it in $target/tuned.
 build_tuned() {
     local described differs used=$target/tuned/bftfs.profdata
     [[ -f $1.txt ]] || fail "$1.txt is missing: it comes with the profile"
@@ -95,6 +95,6 @@ build_tuned() {
         "$differs. Use the commit and the compiler of its packages, or --train"
     # Cargo goes by the file's time, and another profile can be older than the last build.
     cmp -s "$1" "$used" || install -Dm644 "$1" "$used"
+    echo "$described" >"$used.txt"
     BFTFS_PROFILE=tuned build_anywhere tuned "-Cprofile-use=$used"
-    [[ $1 -ef $2 ]] || { cp "$1" "$2" && cp "$1.txt" "$2.txt"; }
 }
