@@ -322,7 +322,7 @@ fn finish(rig: &mut Rig, at: usize, call: FileCall) -> Outcome {
 /// Two mounts work on one file. Each knows the bytes that it wrote last, or that are synced.
 fn compare_with_a_model(seed: u64) {
     let mut rng = Rng::with_seed(seed);
-    let mut rig = Rig::with(LEVEL, seed % 3 > 0, seed % 3 > 1);
+    let mut rig = Rig::with(LEVEL, !seed.is_multiple_of(3), seed % 3 > 1);
     for host in &mut rig.hosts {
         host.client.enable_async_write(0);
         if rng.bool() {

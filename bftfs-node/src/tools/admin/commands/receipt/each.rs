@@ -96,7 +96,9 @@ impl Each<'_> {
     /// The next list of the schedule takes those over.
     fn lapsed(&self) -> io::Result<(Vec<PathBuf>, BTreeSet<Vec<u8>>)> {
         let (out, mut lists, mut owed) = (&self.receipt.out, Vec::new(), BTreeSet::new());
-        for entry in self.age.and(fs::read_dir(out.join(CHANGED)).ok()).into_iter().flatten() {
+        for entry in
+            self.age.and_then(|_| fs::read_dir(out.join(CHANGED)).ok()).into_iter().flatten()
+        {
             let (list, snapshot) = entry.map(|it| (it.path(), it.file_name()))?;
             let is_kept = self.history.snapshots.iter().any(|it| snapshot == *it.name);
             if !is_kept && !list.join("done").exists() && list.join("names").exists() {
