@@ -14,11 +14,9 @@ use serde_json::json;
 use super::{arguments, retention};
 use crate::tools::admin::connection::Session;
 use crate::tools::admin::connection::past::{UNEXPECTED, directory};
+use crate::tools::admin::connection::walk::PATH_BYTES_MAX;
 use crate::tools::admin::wording::history::NEEDS_LEVEL_5;
 use crate::tools::{progress::progress_names, text::shown};
-
-/// The longest path that rm(1) takes. At a much longer one, xargs(1) drops the rest of the list.
-const PATH_BYTES_MAX: usize = 4095;
 
 #[derive(Args)]
 pub(super) struct Expired {
@@ -66,6 +64,7 @@ pub(super) fn expired(session: &Session, options: &Expired, as_json: bool) -> an
                 open.push((ino, it.cookie, length, is_listed));
                 path.extend([b"/", &it.name[..]].concat());
                 let is_due = it.is_expired && !roots.contains(&it.ino);
+                // rm(1) refuses it. At a much longer one, xargs(1) drops the rest of the list.
                 let is_long = null && path.len() > PATH_BYTES_MAX;
                 has_long |= is_due && is_long;
                 open.push((it.ino, 0, path.len(), is_due && !is_long));

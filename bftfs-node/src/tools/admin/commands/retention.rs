@@ -33,8 +33,7 @@ pub(super) fn retain(session: &Session, retain: Retain) -> anyhow::Result<()> {
 /// Warns first, so that an administrator whose request has to wait learns it too.
 pub(super) fn hold(session: &Session, path: Bytes) -> anyhow::Result<()> {
     let top = path.slice(..path.iter().position(|&byte| byte == b'/').unwrap_or(path.len()));
-    let file = found(session, &path)?;
-    refuse_link(&file, &[b"/", &path[..]].concat()).context("nothing was changed")?;
+    let file = found_unless_link(session, &path)?;
     if file.kind == FileType::Directory
         && let top = found(session, &top)?
         && let Some(retention) = session.retention()?
@@ -49,9 +48,14 @@ pub(super) fn hold(session: &Session, path: Bytes) -> anyhow::Result<()> {
 }
 
 pub(super) fn close(session: &Session, path: Bytes) -> anyhow::Result<()> {
-    let file = found(session, &path)?;
-    refuse_link(&file, &[b"/", &path[..]].concat()).context("nothing was changed")?;
+    found_unless_link(session, &path)?;
     change_history(session, &HistoryChange::Close { path })
+}
+
+fn found_unless_link(session: &Session, path: &Bytes) -> anyhow::Result<Attributes> {
+    let file = found(session, path)?;
+    refuse_link(&file, &[b"/", &path[..]].concat()).context("nothing was changed")?;
+    Ok(file)
 }
 
 pub(super) fn found(session: &Session, path: &Bytes) -> anyhow::Result<Attributes> {

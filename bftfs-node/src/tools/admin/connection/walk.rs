@@ -12,6 +12,8 @@ use super::Session;
 use super::past::{Past, UNEXPECTED};
 use crate::tools::scratch::{Scratch, Values};
 
+/// No program can open a longer path (`PATH_MAX`).
+pub(crate) const PATH_BYTES_MAX: usize = 4095;
 /// The cookie of `..`, after which the names of a directory begin.
 const COOKIE_PARENT: u64 = 2;
 /// Among so many next names of a directory, subdirectories are listed in advance.
@@ -36,6 +38,13 @@ pub(crate) struct Visit {
     pub(crate) path: Vec<u8>,
     /// Without an atime, which would only be the snapshot's time.
     pub(crate) file: Attributes,
+}
+
+impl Visit {
+    /// The length of a regular file, with its holes. Other kinds have no contents.
+    pub(crate) fn content_bytes(&self) -> u64 {
+        if self.file.kind == FileType::Regular { self.file.size } else { 0 }
+    }
 }
 
 struct Child<'a> {

@@ -13,12 +13,12 @@ use bftfs_fs::history::{History, SnapshotInfo};
 use bftfs_fs::{Attributes, FileType};
 use bytes::Bytes;
 
-use super::reading::{PATH_BYTES_MAX, Refused};
+use super::reading::Refused;
 use super::{Receipt, STATEMENT, cannot_write, publish, shown_path};
 use crate::tools::admin::commands::diff::{compare, has_same_contents};
 use crate::tools::admin::commands::guard::is_restore;
 use crate::tools::admin::connection::past::{Names, Past, directory};
-use crate::tools::admin::connection::walk::{Tree, Visit, Walk};
+use crate::tools::admin::connection::walk::{PATH_BYTES_MAX, Tree, Visit, Walk};
 use crate::tools::admin::wording::runs::exact_date;
 
 /// The lists of scheduled snapshots, and of named ones. No writer chooses a name beside them.
@@ -177,9 +177,9 @@ impl Each<'_> {
 }
 
 /// What a file counts against `--max-bytes` in the receipt of `name`: all, if it lies too deep.
-fn weight(Visit { path, file }: &Visit, name: &[u8]) -> u64 {
-    let size = if file.kind == FileType::Regular { file.size } else { 0 };
-    if path.len() > PATH_BYTES_MAX + name.len() + 1 { u64::MAX } else { size }
+fn weight(visit: &Visit, name: &[u8]) -> u64 {
+    let is_too_deep = visit.path.len() > PATH_BYTES_MAX + name.len() + 1;
+    if is_too_deep { u64::MAX } else { visit.content_bytes() }
 }
 
 /// Whether nothing has happened to a file but the removal of names, in it or of it.

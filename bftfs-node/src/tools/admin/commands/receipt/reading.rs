@@ -12,15 +12,13 @@ use indicatif::ProgressBar;
 
 use super::format::{Lists, Sum};
 use crate::tools::admin::connection::past::{Names, Past, Pending, UNEXPECTED, piece_bytes};
-use crate::tools::admin::connection::walk::{Tree, Visit, Walk};
+use crate::tools::admin::connection::walk::{PATH_BYTES_MAX, Tree, Visit, Walk};
 use crate::tools::progress::progress_count;
 use crate::tools::text::shown;
 
 /// Bounds on what has been asked for and is not written yet.
 const AHEAD_STEPS_MAX: usize = 256;
 const AHEAD_BYTES_MAX: u32 = 8 << 20;
-/// No program can open a longer path (`PATH_MAX`), so nobody could check the receipt.
-pub(super) const PATH_BYTES_MAX: usize = 4095;
 
 /// What has to be written or hashed for a name.
 enum Step {
@@ -61,11 +59,10 @@ pub(super) fn fill(
         let mut walk = Walk::new(Tree::Whole(past), &name, Some(top));
         is_tree.then(|| walk.step()).transpose().map(|_| walk)
     };
-    let size = |it: &Visit| if it.file.kind == FileType::Regular { it.file.size } else { 0 };
     // Whatever is refused is refused before any contents are read.
     let (mut names, mut bytes, mut first) = (0, 0, walk()?);
     while let Some(visit) = first.step()? {
-        let size = size(&visit);
+        let size = visit.content_bytes();
         ensure!(
             size <= bytes_max - bytes,
             Refused(format!(
@@ -91,7 +88,7 @@ pub(super) fn fill(
     let mut pipeline = Pipeline { past, lists, steps, ahead_bytes, may_have_runs, sum, bar };
     let mut second = walk()?;
     while let Some(visit) = second.step()?.map(Rc::new) {
-        pipeline.begin(&visit, size(&visit))?;
+        pipeline.begin(&visit, visit.content_bytes())?;
     }
     pipeline.finish_until(0)?;
     Ok((names, bytes))
