@@ -3,6 +3,7 @@
 use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpListener;
+use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 
 use bftfs_dev::wait_until;
@@ -27,13 +28,17 @@ pub(super) fn filled(replicas: u32, blocks: usize, len: usize) -> Cluster {
 pub(super) fn fill(cluster: Cluster, blocks: usize, len: usize) -> Cluster {
     let client = cluster.client("alice");
     write_file(&client, "f", b"x");
-    for number in 0..blocks {
-        let (offset, data) = ((number * PIECE_BYTES) as u64, block(number, len));
-        call(&client, Operation::Write { ino: FILE, offset, data, append: false }, How::Ordered)
-            .unwrap();
-    }
+    write_blocks(&client, 0..blocks, len);
     pass_checkpoint(&cluster, &client);
     cluster
+}
+
+fn write_blocks(client: &ClientHandle, numbers: Range<usize>, len: usize) {
+    for number in numbers {
+        let (offset, data) = ((number * PIECE_BYTES) as u64, block(number, len));
+        call(client, Operation::Write { ino: FILE, offset, data, append: false }, How::Ordered)
+            .unwrap();
+    }
 }
 
 pub(super) fn check_block(client: &ClientHandle, number: usize, len: usize) {
@@ -161,6 +166,28 @@ fn a_replica_restarts_for_a_damaged_index_and_then_serves_the_right_contents() {
     (0..BLOCKS).for_each(|number| check_block(&client, number, SHORT));
     mkdir(&client, "after").unwrap();
     assert_eq!(restarts(&cluster, 0, "the index of blocks fails"), 1);
+}
+
+#[test]
+fn a_larger_pack_size_applies_to_an_existing_store() {
+    /// 8 MiB.
+    const BLOCKS: usize = 256;
+    let mut cluster = filled(1, 0, 0);
+    let mut packs = Vec::new();
+    for (size, numbers) in [(1 << 20, 0..BLOCKS), (256 << 20, BLOCKS..2 * BLOCKS)] {
+        cluster.stop(0);
+        let option = format!("--pack-size={}M", size >> 20);
+        cluster.replicas[0] = Some(cluster.command(0).arg(option).spawn().unwrap());
+        let client = cluster.client("alice");
+        write_blocks(&client, numbers.clone(), PIECE_BYTES);
+        pass_checkpoint(&cluster, &client);
+        (0..numbers.end).for_each(|number| check_block(&client, number, PIECE_BYTES));
+        let store = &cluster.wait_until(0, |_| true)["store"];
+        // A small disk has smaller packs.
+        assert!((size / 16..=size).contains(&store["pack_bytes"].as_u64().unwrap()), "{store}");
+        packs.push(store["packs"].as_u64().unwrap());
+    }
+    assert!(packs[0] >= 8 && packs[1] <= packs[0] + 1, "{packs:?}");
 }
 
 /// The command of a replica whose packs of 1 MiB go to the directory that is returned.

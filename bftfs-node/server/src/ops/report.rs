@@ -19,7 +19,7 @@ use rustix::time::{ClockId, clock_gettime};
 use serde::Serialize;
 
 use super::organisations::Organisations;
-use super::room::LowRoom;
+use super::room::{LowRoom, Packs};
 use super::stall::Stall;
 use super::verdict::{Facts, Seat, Trouble, Verdict};
 use super::views::why_not_begun;
@@ -245,11 +245,12 @@ impl StatusReport {
         let (all, history) = (&self.store.contents, &self.agreed.history);
         let cold = self.store.cold.as_ref();
         let (packs, bytes) = cold.map_or((0, 0), |cold| (cold.packs, cold.bytes));
-        let (packs, stored) = (all.packs.saturating_sub(packs), all.bytes.saturating_sub(bytes));
+        let (count, stored) = (all.packs.saturating_sub(packs), all.bytes.saturating_sub(bytes));
+        let packs = Packs { count: count as u64, bytes: stored, new_bytes: all.pack_bytes };
         // As the policy reckons: contents in a bucket need no room here.
         let files = self.agreed.capacity.used_bytes.saturating_sub(history.bytes);
         let copy = if cold.is_some() { files.min(stored) } else { files };
-        LowRoom::of(self.disk, packs as u64, stored, if history.snapshots > 0 { copy } else { 0 })
+        LowRoom::of(self.disk, packs, if history.snapshots > 0 { copy } else { 0 })
     }
 
     fn is_proven(&self, who: &str) -> bool {

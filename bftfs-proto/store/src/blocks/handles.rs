@@ -33,6 +33,8 @@ pub struct StoreContents {
     pub packs: usize,
     /// Their total size.
     pub bytes: u64,
+    /// The size that a new pack can reach.
+    pub pack_bytes: u64,
     /// Size of the blocks that a checkpoint needs.
     pub live_bytes: u64,
     /// Size of everything else.
@@ -104,6 +106,7 @@ impl StoreBlocks {
             dead_bytes: bytes.saturating_sub(live_bytes),
             damaged: index.damaged.digests().len(),
             refused: index.damaged.refused(),
+            pack_bytes: self.0.options.pack_bytes,
             repaired: index.damaged.repaired(),
             regained: index.damaged.regained(),
             moved_bytes: self.0.moved_bytes.load(Ordering::Relaxed),
