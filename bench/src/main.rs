@@ -7,6 +7,7 @@
     allow(dead_code, unused_imports, reason = "shared modules serve the other commands too")
 )]
 
+use std::env;
 use std::process::ExitCode;
 use std::sync::LazyLock;
 
@@ -93,6 +94,9 @@ fn run(command: Command) -> Result<()> {
     // These two end on a signal like any mount; all others must clean up first.
     if !matches!(command, Command::Passthrough(_) | Command::Nfs(_)) {
         interrupt::install()?;
+        let given = env::var_os("BFTFS_BIN_DIR").filter(|dir| !dir.is_empty());
+        let given = given.map(|dir| format!(", with the programs in {}", dir.display()));
+        eprintln!("Build of the benchmark: {}{}", machine::build(), given.unwrap_or_default());
     }
     match command {
         Command::Andrew(options) => andrew::run(&options),

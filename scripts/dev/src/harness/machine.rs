@@ -75,6 +75,6 @@ fn compiler_version() -> Option<String> {
 }
 
 /// The profile of this program. `scripts/lib.sh` names any but cargo's own two.
-fn build() -> &'static str {
+pub fn build() -> &'static str {
     option_env!("BFTFS_PROFILE").unwrap_or(if cfg!(debug_assertions) { "debug" } else { "release" })
 }
