@@ -25,7 +25,7 @@ mod run;
 mod sentences;
 mod table;
 mod terminal;
-mod tree;
+pub(crate) mod tree;
 
 use comparison::{DEFAULT_MOUNT, PAPER, PAPER_CLIENT};
 pub(crate) use phases::Phase;

@@ -23,6 +23,7 @@ mod near;
 mod report;
 mod retained;
 mod rounds;
+mod shared;
 mod site;
 mod sites;
 mod steps;
@@ -33,8 +34,8 @@ use site::Site;
 /// Options of `bftfs-bench far`.
 #[derive(Debug, Args, Serialize)]
 pub(crate) struct Options {
-    /// The parts to measure; by default all but bulk, near, retained, log and sites. All but mounts
-    /// need root, and most install sshfs with apt-get if it is missing
+    /// The parts to measure; by default tree, large, git and mounts. All but mounts need root, and
+    /// most install sshfs with apt-get if it is missing
     #[arg(long, value_name = "PART,PART", value_delimiter = ',')]
     only: Vec<Part>,
     /// Interleaved rounds over every column; medians are reported
@@ -111,6 +112,8 @@ enum Part {
     Log,
     /// Append and sync lines while all four sites copy a large file, each over its own uplink
     Sites,
+    /// Build in a directory that another mount changes too, also with new files written back
+    Shared,
     /// git status, an incremental build and git checkout in a large repository
     Git,
     /// Many mounts on the loopback interface: in one directory, and idle
@@ -119,8 +122,7 @@ enum Part {
 
 impl Options {
     fn has(&self, part: Part) -> bool {
-        let is_usual =
-            !matches!(part, Part::Bulk | Part::Near | Part::Retained | Part::Log | Part::Sites);
+        let is_usual = matches!(part, Part::Tree | Part::Large | Part::Git | Part::Mounts);
         (self.only.is_empty() && is_usual) || self.only.contains(&part)
     }
 
@@ -135,6 +137,7 @@ impl Options {
             (Part::Log, self.large_bytes.0.saturating_mul(2 * rounds)),
             (Part::Sites, self.large_bytes.0.saturating_mul(REPLICA_HOSTS.into())),
             (Part::Retained, rounds * (32 << 20)),
+            (Part::Shared, rounds * (4 << 20)),
             (Part::Git, u64::from(self.repository_files) * (8 << 10)),
         ];
         // Each replica has a journal and a store; sshfs and the original have a copy each.
@@ -171,9 +174,14 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     if options.has(Part::Sites) {
         report["sites"] = sites::measure(options, &path)?;
     }
+    if options.has(Part::Shared) {
+        report["shared"] = json!(shared::measure(options, &path)?);
+    }
     on_testbed(options, &path, &mut report)?;
     if options.has(Part::Mounts) {
-        report["drops"] = json!(mounts::drops(options, &path)?);
+        let [default, async_write] = mounts::drops(options, &path)?;
+        report["drops"] = json!(default);
+        report["drops_async_write"] = json!(async_write);
         report["idle"] = json!(mounts::idle(options, &path)?);
     }
     say(format_args!("{} rounds, {}", options.rounds, machine::pinning(None)));

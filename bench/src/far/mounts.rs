@@ -23,6 +23,9 @@ use crate::{bytes, interrupt, output, procstat};
 pub(super) const MOUNTS_MAX: i64 = 1000;
 /// The size of each file.
 const FILE_BYTES: usize = 2000;
+/// The name and the option of each kind of mount that puts files into a directory.
+const KINDS: [(&str, Option<&str>); 2] =
+    [("default", None), ("async_write", Some("-oasync_write"))];
 
 /// Starts a cluster in `dir` with a client for each mount: mounts that shared a client would also
 /// receive some of each other's replies.
@@ -35,13 +38,14 @@ fn client(number: u16) -> String {
     format!("user{number}")
 }
 
-fn mount(cluster: &DevCluster, number: u16) -> Result<MountGuard> {
+fn mount(cluster: &DevCluster, number: u16, option: Option<&str>) -> Result<MountGuard> {
     interrupt::check()?;
     FreeSpace::of(cluster.dir()).check()?;
     let point = cluster.dir().join(format!("mnt-{number}"));
     fs::create_dir_all(&point)?;
     let request = MountRequest::new(&point, MountMode::default());
-    cluster.mount(&MountRequest { client: Some(client(number)), ..request })
+    let extra = option.into_iter().map(String::from).collect();
+    cluster.mount(&MountRequest { client: Some(client(number)), extra, ..request })
 }
 
 fn contents(name: &str) -> Vec<u8> {
@@ -70,41 +74,50 @@ pub(super) struct Dropped {
 }
 
 /// Measures mounts that put files into one directory, and prints the table. Returns the rounds by
-/// the number of mounts.
+/// the kind and number of mounts.
 ///
 /// # Errors
 /// If a call fails, or a file is missing or differs.
-pub(super) fn drops(options: &Options, dir: &Path) -> Result<BTreeMap<u16, Vec<Dropped>>> {
-    let counts = &options.mounts;
-    let cluster = start(&dir.join("drops"), counts.iter().copied().max().unwrap_or(1))?;
+pub(super) fn drops(options: &Options, dir: &Path) -> Result<[BTreeMap<u16, Vec<Dropped>>; 2]> {
+    let cluster = start(&dir.join("drops"), options.mounts.iter().copied().max().unwrap_or(1))?;
+    let cases = Vec::from_iter(options.mounts.iter().flat_map(|count| [(*count, 0), (*count, 1)]));
     let (rounds, time) = (usize::from(options.rounds), Duration::from_secs(options.seconds.into()));
-    let progress = Progress::new(rounds * counts.len());
-    let mut results: BTreeMap<u16, Vec<Dropped>> = BTreeMap::new();
+    let progress = Progress::new(rounds * cases.len());
+    let mut results: [BTreeMap<u16, Vec<Dropped>>; 2] = Default::default();
     for round in 0..rounds {
-        for turn in 0..counts.len() {
-            let count = counts[(round + turn) % counts.len()];
-            let label = format!("mounts {}/{rounds}: {count} in one directory", round + 1);
+        for turn in 0..cases.len() {
+            let (count, kind) = cases[(round + turn) % cases.len()];
+            let (name, option) = KINDS[kind];
+            let label = format!("mounts {}/{rounds}: {count} in one directory, {name}", round + 1);
             progress.begin(&label);
-            let dropped = drop_together(&cluster, count, &format!("{round}-{turn}"), time);
+            let dropped = drop_together(&cluster, count, option, &format!("{round}-{turn}"), time);
             let dropped = dropped.with_context(|| label.clone())?;
             progress.end(&format!("{label}: {} files", dropped.files));
-            results.entry(count).or_default().push(dropped);
+            results[kind].entry(count).or_default().push(dropped);
         }
     }
     drop(progress);
     let mut table = output::table(["mounts in one directory", "files/s", "operations per file"]);
-    for (count, rounds) in &results {
-        let rate = middle(rounds, |it| it.files as f64 / it.seconds);
-        let cost = middle(rounds, |it| it.operations as f64 / it.files as f64);
-        table.add_row([count.to_string(), format!("{rate:.0}"), format!("{cost:.1}")]);
+    for ((name, _), results) in KINDS.iter().zip(&results) {
+        for (count, rounds) in results {
+            let rate = middle(rounds, |it| it.files as f64 / it.seconds);
+            let cost = middle(rounds, |it| it.operations as f64 / it.files as f64);
+            table.add_row([format!("{name}, {count}"), format!("{rate:.0}"), format!("{cost:.1}")]);
+        }
     }
     say(output::right(table, 0));
     Ok(results)
 }
 
 /// Has `count` fresh mounts put files into the new directory `name`, and compares them on another.
-fn drop_together(cluster: &DevCluster, count: u16, name: &str, time: Duration) -> Result<Dropped> {
-    let mounts = (0..count).map(|number| mount(cluster, number)).collect::<Result<Vec<_>>>()?;
+fn drop_together(
+    cluster: &DevCluster,
+    count: u16,
+    option: Option<&str>,
+    name: &str,
+    time: Duration,
+) -> Result<Dropped> {
+    let mounts = (0..count).map(|it| mount(cluster, it, option)).collect::<Result<Vec<_>>>()?;
     fs::create_dir(mounts[0].point().join(name))?;
     let operations = || -> Result<u64> {
         let of = |it: &MountGuard| it.counters()?.operations().context("a mount counts nothing");
@@ -122,7 +135,7 @@ fn drop_together(cluster: &DevCluster, count: u16, name: &str, time: Duration) -
     let (seconds, names) = (start.elapsed().as_secs_f64(), names?.concat());
     let dropped = Dropped { files: names.len(), seconds, operations: operations()? - before };
     mounts.into_iter().try_for_each(MountGuard::unmount)?;
-    let reader = mount(cluster, 0)?;
+    let reader = mount(cluster, 0, None)?;
     let dir = reader.point().join(name);
     let there = fs::read_dir(&dir)?.count();
     ensure!(there == names.len(), "{} files were written, but {there} are there", names.len());
@@ -178,10 +191,10 @@ pub(super) fn idle(options: &Options, dir: &Path) -> Result<BTreeMap<u16, Vec<Id
     };
     let without = watch(0)?;
     progress.begin(&format!("mounting {} times", options.sessions));
-    let writer = mount(&cluster, 0)?;
+    let writer = mount(&cluster, 0, None)?;
     fs::write(writer.point().join(NAME), contents(NAME))?;
     writer.unmount()?;
-    let mounts = (0..options.sessions).map(|number| mount(&cluster, number));
+    let mounts = (0..options.sessions).map(|number| mount(&cluster, number, None));
     let mounts = mounts.collect::<Result<Vec<_>>>()?;
     let read = || mounts.iter().try_for_each(|mount| compare(mount.point(), NAME));
     read()?;

@@ -153,7 +153,7 @@ impl Case {
     }
 
     /// The ordered operations of the writer so far.
-    fn ordered(&self) -> Result<f64> {
+    pub(super) fn ordered(&self) -> Result<f64> {
         let counters = self.mounts[0].counters()?;
         counters.other["operations"]["ordered"].as_f64().context("the mount counts no operations")
     }

@@ -131,6 +131,15 @@ mod long {
     }
 
     #[test]
+    fn a_shared_build_takes_fewer_operations_with_async_write() -> Result<()> {
+        let report = run(&["far", "--only=shared", "--rounds=1", "--delay=1ms"])?;
+        let line = &report["shared"][1];
+        assert_eq!(line["quantity"], "ordered operations");
+        assert!(line["ratio"]["median"].as_f64().is_some_and(|it| it < 0.5), "{line}");
+        Ok(())
+    }
+
+    #[test]
     fn large_and_old_trees_are_compared_with_small_and_new_ones() -> Result<()> {
         let sizes = "trees --runs=2 --sample=10 --files=55 --base-files=20 --removed=30";
         let (report, text) = run_and_read(&Vec::from_iter(sizes.split(' ')))?;
