@@ -80,9 +80,9 @@ fn private_keys_are_private() {
         assert_eq!(mode & 0o777, 0o600, "{name}");
     }
     let key = dir.path().join("replica-0/replica.key");
-    std::fs::set_permissions(&key, std::fs::Permissions::from_mode(0o640)).unwrap();
+    std::fs::set_permissions(&key, std::fs::Permissions::from_mode(0o660)).unwrap();
     let error = Identity::load(&key.with_extension("crt"), &key).unwrap_err();
-    assert!(matches!(error, IdentityError::Mode { mode: 0o640, .. }), "{error}");
+    assert!(matches!(error, IdentityError::Mode { mode: 0o660, .. }), "{error}");
 }
 
 #[test]

@@ -158,3 +158,37 @@ fn status_says_at_both_ends_in_what_cluster_files_differ() {
         cluster.wait_for_advice(id, &["is not connected", "differ in `capacity_bytes`"]);
     }
 }
+
+/// Only root can make such files.
+#[test]
+fn a_replica_takes_a_secret_of_root_for_its_group_and_a_subdirectory_of_a_volume() {
+    if !rustix::process::geteuid().is_root() {
+        return;
+    }
+    let cluster = Cluster::format(1, None, LEVEL);
+    // The program may be where nobody else can reach it.
+    let script = "chmod 755 .; rm -rf secret volume; mkdir -p secret/..data volume/lost+found
+        cp replica-0/*.* secret/..data; cd secret; ln -s ..data/* .; cd ..
+        chown -R 0:901 secret volume; chmod -R g+rX secret; chmod 2770 volume
+        chown $1 secret/replica.key; chmod $2 secret/replica.key
+        exec setpriv $3 /dev/fd/3 format --dir secret --data $4 3<$0";
+    let (member, lax) =
+        ("--reuid 900 --regid 900 --groups 901", Some("others have access to the private key"));
+    for (owner, mode, groups, data, refusal) in [
+        ("0:901", "440", member, "volume/data", None),
+        ("0:901", "440", "--reuid 900 --regid 901 --clear-groups", "volume/data", None),
+        ("0:901", "440", member, "volume", Some("name a subdirectory with --data")),
+        ("0:901", "460", member, "volume/data", lax),
+        ("0:901", "444", member, "volume/data", lax),
+        ("902:901", "440", member, "volume/data", lax),
+        ("900:901", "440", member, "volume/data", lax),
+        ("0:902", "440", "--reuid 0 --regid 900 --groups 901", "volume/data", lax),
+    ] {
+        let mut bash = Command::new("bash");
+        bash.args(["-ec", script, env!("CARGO_BIN_EXE_bftfs-node"), owner, mode, groups, data]);
+        let output = bash.current_dir(cluster.dir.path()).output().unwrap();
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(output.status.success(), refusal.is_none(), "{owner} {mode} {groups}: {said}");
+        assert!(said.contains(refusal.unwrap_or_default()), "{owner} {mode} {groups}: {said}");
+    }
+}

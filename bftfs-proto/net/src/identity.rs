@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -17,6 +17,7 @@ use bftfs_proto::config::REPLICAS_MAX;
 use bftfs_proto::types::{ClientId, Principal, ReplicaId};
 use ed25519_dalek::SigningKey;
 use ed25519_dalek::pkcs8::DecodePrivateKey as _;
+use rustix::process::{getegid, getgroups};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use rustls::server::ParsedCertificate;
@@ -34,6 +35,8 @@ const ED25519_SPKI_PREFIX: [u8; 12] =
     [0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00];
 /// Permission bits that give others than the owner access to a private key.
 const LAX_MODE: u32 = 0o077;
+/// The one of them that lets the group read.
+const GROUP_READS: u32 = 0o040;
 /// From 1970 to the end of 9999, which means no expiry (RFC 5280 section 4.1.2.5).
 const ALWAYS: Validity = Validity { from: 0, to: 253_402_300_799 };
 /// A certificate should be renewed when it has fewer days left.
@@ -52,7 +55,8 @@ pub enum IdentityError {
     },
     /// Others have access to the private key.
     #[error(
-        "others have access to the private key {path} (mode {mode:03o}): run `chmod 600 {path}`",
+        "others have access to the private key {path} (mode {mode:03o}): run `chmod 600 {path}`. \
+         Its group may read it only if root owns it, and this process is in that group",
         path = path.display()
     )]
     Mode {
@@ -467,8 +471,12 @@ pub(crate) fn load_chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, Id
 fn load_key(path: &Path) -> Result<(PrivatePkcs8KeyDer<'static>, [u8; 32]), IdentityError> {
     let read = |error| IdentityError::Read { path: path.into(), error };
     let file = File::open(path).map_err(read)?;
-    let mode = file.metadata().map_err(read)?.permissions().mode() & 0o777;
-    if mode & LAX_MODE != 0 {
+    let found = file.metadata().map_err(read)?;
+    let mut groups = getgroups().unwrap_or_default().into_iter().chain([getegid()]);
+    // Kubernetes gives a Secret to a user other than root in this way.
+    let is_granted = found.uid() == 0 && groups.any(|group| group.as_raw() == found.gid());
+    let (mode, allowed) = (found.mode() & 0o777, if is_granted { GROUP_READS } else { 0 });
+    if mode & LAX_MODE & !allowed != 0 {
         return Err(IdentityError::Mode { path: path.into(), mode });
     }
     let text = read_text(&file, FILE_BYTES_MAX).map_err(read)?;

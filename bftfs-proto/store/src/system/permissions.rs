@@ -1,7 +1,8 @@
 //! The data directory contains the files of all users, so only the replica's own user may read it.
 
 use std::fs::{self, Permissions};
-use std::os::unix::fs::PermissionsExt as _;
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::Path;
 
 use tracing::warn;
@@ -26,7 +27,16 @@ fn keep_out(path: &Path, mended: &mut usize) -> Result<(), DataError> {
     let there = fs::metadata(path).map_err(DataError::io("examine", path))?;
     let mode = there.permissions().mode() & 0o7777;
     if mode & OTHERS != 0 {
+        let advised = |error: io::Error| match error.kind() {
+            ErrorKind::PermissionDenied => io::Error::other(format!(
+                "it belongs to user {}. Give it to the replica's user or, if it is the top of a \
+                 volume, name a subdirectory with --data",
+                there.uid()
+            )),
+            _ => error,
+        };
         fs::set_permissions(path, Permissions::from_mode(mode & !OTHERS))
+            .map_err(advised)
             .map_err(DataError::io("remove other users' access to", path))?;
         *mended += 1;
     }
