@@ -34,6 +34,7 @@ pub fn follow(
         return Err(refuse("has an id that this machine has left: ask for the present file"));
     }
     let (hosts, key) = (new.hosts(), Certificate::load(certificate)?.key);
+    let old = old.with_entry(certificate, key);
     if new.is_joint() {
         // The fingerprint covers no others.
         new.clients.retain(|_, client| client.admin);

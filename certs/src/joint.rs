@@ -131,6 +131,7 @@ pub fn renew(dir: &Path, days: u32) -> Result<Vec<PathBuf>, CertsError> {
     let (file, mut renewed) = (load(dir)?, Vec::new());
     for kind in ["replica", "client"] {
         let Some(key) = own_key(dir, kind)? else { continue };
+        let file = file.clone().with_entry(&paths(dir, kind).0, key.public());
         let subject = file.principal(&key.public()).map(|owner| match owner {
             Principal::Replica(id) => Subject::Replica(id),
             Principal::Client(id) => Subject::Client(file.clients[&id].name.clone()),

@@ -13,7 +13,7 @@ pub(super) fn admin(cluster: &Cluster, who: &str, arguments: &[&str]) -> Output 
 }
 
 /// The same with another cluster file.
-fn admin_with(cluster: &Cluster, file: &Path, who: &str, arguments: &[&str]) -> Output {
+pub(super) fn admin_with(cluster: &Cluster, file: &Path, who: &str, arguments: &[&str]) -> Output {
     let (certificate, key) = leaf_paths(cluster.dir.path(), &Subject::Client(who.into()));
     let mut command = Command::new(env!("CARGO_BIN_EXE_bftfs-node"));
     command.arg("admin").arg("--cluster").arg(file);

@@ -4,7 +4,7 @@ use std::fs;
 
 use bftfs_certs::{make_client, replace_replica};
 
-use super::admin::{admin, done, refused};
+use super::admin::{admin, admin_with, done, refused};
 use super::*;
 
 impl Cluster {
@@ -191,4 +191,41 @@ fn a_replica_takes_a_secret_of_root_for_its_group_and_a_subdirectory_of_a_volume
         assert_eq!(output.status.success(), refusal.is_none(), "{owner} {mode} {groups}: {said}");
         assert!(said.contains(refusal.unwrap_or_default()), "{owner} {mode} {groups}: {said}");
     }
+}
+
+/// Admits carol as an administrator with the id 3. Returns her cluster file.
+fn admit_carol(cluster: &Cluster) -> PathBuf {
+    make_client(cluster.dir.path(), "carol", 1).unwrap();
+    let [certificate, file] =
+        ["client-carol/client.crt", "carol.toml"].map(|name| cluster.dir.path().join(name));
+    let (certificate, out) = (certificate.to_str().unwrap(), file.to_str().unwrap());
+    done(cluster, &["add", "carol", "--admin", "--certificate", certificate, "--out", out]);
+    file
+}
+
+#[test]
+fn a_client_that_has_used_its_own_cluster_file_can_use_that_of_another_machine() {
+    let cluster = Cluster::start(1);
+    let (own, lacks) = (admit_carol(&cluster), "is in no [[replica]] or [[client]] of");
+    assert!(refused(&cluster, "carol", &["list"]).contains(lacks));
+    assert!(admin_with(&cluster, &own, "carol", &["list"]).status.success());
+    let output = admin(&cluster, "carol", &["list"]);
+    assert!(output.status.success(), "{output:?}");
+    mkdir(&cluster.client("carol"), "hers").unwrap();
+
+    let path = cluster.dir.path().join("client-carol/client.entry");
+    let entry = fs::read_to_string(&path).unwrap();
+    let (start, _) = entry.split_once("key = ").unwrap();
+    let of_replica = format!("id = {}", ReplicaId(0).as_client().0);
+    for useless in [
+        start.to_owned(),
+        format!("{start}key = \"{}\"", "1".repeat(64)),
+        entry.replace("id = 3", &of_replica),
+        entry.replace("carol", "\\u001b"),
+    ] {
+        fs::write(&path, &useless).unwrap();
+        assert!(refused(&cluster, "carol", &["list"]).contains(lacks), "{useless}");
+    }
+    assert!(admin_with(&cluster, &own, "carol", &["list"]).status.success());
+    assert_eq!(fs::read_to_string(&path).unwrap(), entry);
 }

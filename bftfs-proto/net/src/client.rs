@@ -216,6 +216,7 @@ impl ClientHandle {
         identity: &Identity,
         cache: Option<AnswerCache>,
     ) -> Result<(Self, impl Future<Output = ()> + use<>), ClientError> {
+        let file = &file.clone().with_entry(identity.path(), identity.signer().public());
         let (links, me, events) = Links::start_client(file, identity, true)?;
         let (cluster, clock) = (file.cluster(), Clock::default());
         let nonce = getrandom::u64().map_err(ClientError::Random)?;

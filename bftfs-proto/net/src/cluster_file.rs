@@ -5,6 +5,7 @@
 
 mod amount;
 mod check;
+mod entry;
 mod members;
 mod problem;
 

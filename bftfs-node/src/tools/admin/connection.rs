@@ -55,6 +55,7 @@ impl Session {
     ) -> anyhow::Result<Self> {
         let file = ClusterFile::load(cluster)?;
         let identity = Identity::load(certificate, key)?;
+        let file = file.with_entry(certificate, identity.signer().public());
         let id = identity.require_client(&file)?;
         let client = ClientHandle::spawn(cluster, certificate, key)?;
         let readiness = client.ready_blocking(timeout);
