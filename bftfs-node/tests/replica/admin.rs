@@ -436,6 +436,24 @@ fn a_restart_does_not_bring_back_a_revocation_that_was_undone() {
 }
 
 #[test]
+fn an_administrator_confirms_its_own_new_key_with_that_key() {
+    let cluster = Cluster::start(1);
+    let dir = cluster.dir.path();
+    let (certificate, _) = leaf_paths(dir, &Subject::Client("admin".into()));
+    let old = dir.join("client-admin.old");
+    // The reply may leave before the old key is cut off.
+    for _ in 0..5 {
+        assert!(replace_key(dir, "admin", 1).unwrap());
+        let set = ["set", "admin", "--certificate", certificate.to_str().unwrap()];
+        let output = admin_with(&cluster, &old.join("cluster.toml"), "admin.old", &set);
+        assert!(output.status.success(), "{output:?}");
+        assert!(output.stdout.starts_with(b"client 2 \"admin\": "), "{output:?}");
+        std::fs::remove_dir_all(&old).unwrap();
+    }
+    done(&cluster, &["list"]);
+}
+
+#[test]
 fn an_administrator_who_approves_its_own_new_key_hears_that_it_may_be_in_effect() {
     let cluster = Cluster::start(1);
     let dir = cluster.dir.path();

@@ -7,7 +7,7 @@ use bftfs_certs::allotted_id;
 use bftfs_fs::approvals::approved_level;
 use bftfs_fs::{AdminRequest, Errno, Operation, Outcome, RegisteredClient, Rule, Time};
 use bftfs_net::cluster_file::is_client_name;
-use bftfs_net::identity::{Certificate, dns_names};
+use bftfs_net::identity::{Certificate, Identity, dns_names};
 use bftfs_proto::Digest;
 use bftfs_proto::auth::PublicKey;
 use bftfs_proto::types::{ClientId, Principal};
@@ -130,7 +130,13 @@ fn change_client(
 ) -> anyhow::Result<()> {
     let paths = session.paths([&client])?;
     let handout = key.map(|key| hand_out(session, id, &client.name, key, out)).transpose()?;
-    let written = write_client(session, id, &client);
+    let mut written = write_client(session, id, &client);
+    if id == session.id
+        && written.as_ref().is_err_and(anyhow::Error::is::<Unconfirmed>)
+        && certificate.and_then(|it| own_record(session, it)).as_ref() == Some(&client)
+    {
+        written = Ok(());
+    }
     if written.as_ref().is_err_and(|it| !it.is::<Requested>() && !it.is::<Unconfirmed>()) {
         handout.iter().for_each(Handout::withdraw);
     } else if let Some(slip) =
@@ -144,6 +150,19 @@ fn change_client(
         println!("{handout}");
     }
     Ok(())
+}
+
+/// Reads this administrator's record with the key that lies beside its new certificate. The
+/// replicas refuse the old one from the moment of the change.
+fn own_record(session: &Session, certificate: &Path) -> Option<RegisteredClient> {
+    let (key, mut file) = (certificate.with_extension("key"), session.file.clone());
+    let public = Identity::load(certificate, &key).ok()?.signer().public();
+    file.clients.get_mut(&session.id)?.key = public;
+    let file = file.with_entry(certificate, public);
+    let new = Session::start(&file.path, certificate, &key, session.timeout).ok()?;
+    let found = new.find(&session.id.to_string());
+    new.close();
+    Some(found.ok()?.client)
 }
 
 /// Returns the id of a client to be admitted: its own if it is already known or asked for, the
