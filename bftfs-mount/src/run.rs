@@ -404,6 +404,12 @@ fn reach(
     volume.getattr(this, ROOT, call);
     match answered.recv_timeout(timeout) {
         Ok(Ok(_)) => Ok(()),
+        Err(_) | Ok(Err(Error::TIMEDOUT))
+            if let now = client.ready_blocking(Duration::ZERO)
+                && !now.is_ready() =>
+        {
+            bail!("cannot read the root directory: {now}")
+        }
         Ok(Err(Error::USERS)) => Err(client::Failure::TooManySessions.into()),
         Ok(Err(error @ Error::PERM)) => bail!(
             "cannot read the root directory: {error}. This client may not act as the user or group \

@@ -229,3 +229,22 @@ fn a_client_that_has_used_its_own_cluster_file_can_use_that_of_another_machine()
     assert!(admin_with(&cluster, &own, "carol", &["list"]).status.success());
     assert_eq!(fs::read_to_string(&path).unwrap(), entry);
 }
+
+#[test]
+fn a_client_with_a_wrong_id_is_told_the_right_one_and_is_not_called_faulty() {
+    let cluster = Cluster::start(1);
+    let file = admit_carol(&cluster);
+    fs::write(&file, fs::read_to_string(&file).unwrap().replace("3\nname", "9\nname")).unwrap();
+    let start = Instant::now();
+    loop {
+        // A busy machine may not connect in that time.
+        let output = admin_with(&cluster, &file, "carol", &["--timeout", "1", "list"]);
+        let said = String::from_utf8_lossy(&output.stderr);
+        if said.contains("this key is that of client 3: correct its id") {
+            break;
+        }
+        assert!(start.elapsed() < timing::bound(PATIENCE), "{said}");
+    }
+    let status = cluster.wait_until(0, |it| it["counters"]["rejects"]["client 3: Mac"].is_u64());
+    assert_eq!(status["caught"], serde_json::json!({}));
+}

@@ -25,7 +25,7 @@ use crate::clock::{Clock, nanos};
 use crate::cluster_file::{ClusterFile, ClusterFileError};
 use crate::counters::CounterReport;
 use crate::identity::{Identity, IdentityError};
-use crate::links::closed::{REVOKED, STRANGER};
+use crate::links::closed::{REVOKED, STRANGER, WRONG_ID};
 use crate::links::{Event, Events, Links, LinksError};
 
 /// Inputs that are handled before outputs are sent, so that messages are sent in batches.
@@ -113,7 +113,8 @@ impl fmt::Display for Readiness {
             write!(f, "; replica {id} did not ({why})")?;
         }
         write!(f, "; a quorum of {} is needed", self.quorum)?;
-        let is_refusal = |why: &str| why.ends_with(STRANGER) || why.ends_with(REVOKED);
+        let is_refusal =
+            |why: &str| [STRANGER, REVOKED, WRONG_ID].iter().any(|it| why.contains(it));
         if self.answered.is_empty() && !self.missing.iter().any(|(_, why)| is_refusal(why)) {
             f.write_str(
                 ". Firewalls must pass UDP, not TCP. If the replicas have other addresses now, ask \

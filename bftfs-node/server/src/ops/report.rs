@@ -349,8 +349,9 @@ pub type Caught = BTreeMap<String, BTreeMap<String, u64>>;
 /// passed on.
 const REPLICA_FAULTS: &[&str] =
     &["Mac", "Malformed", "Shape", "Size", "Role", "Conflict", "Hash", "Testimony", "Choice"];
-/// The same for clients. A replica that does not know a client yet rejects its role.
-const CLIENT_FAULTS: &[&str] = &["Mac", "Malformed", "Shape", "Size", "Signature"];
+/// The same for clients. A replica that does not know a client yet rejects its role, and one
+/// with a wrong id in its cluster file makes wrong MACs.
+const CLIENT_FAULTS: &[&str] = &["Malformed", "Shape", "Size", "Signature"];
 
 /// Selects the faults from what the core and the links rejected.
 pub(crate) fn caught(core: &Caught, links: &BTreeMap<String, u64>) -> Caught {

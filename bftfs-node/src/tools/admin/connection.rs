@@ -77,7 +77,10 @@ impl Session {
         self.connection.ask(call).map_err(|failure| match failure {
             Failure::TooManySessions | Failure::TooLarge => failure.into(),
             _ if is_change => anyhow::Error::new(failure).context(Unconfirmed),
-            _ => failure.into(),
+            _ => match self.client.ready_blocking(Duration::ZERO) {
+                now if now.is_ready() => failure.into(),
+                now => anyhow::Error::new(failure).context(now),
+            },
         })
     }
 

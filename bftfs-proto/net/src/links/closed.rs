@@ -15,6 +15,8 @@ const QUOTED_CHARS: usize = 200;
 pub(crate) const STRANGER: &str =
     "it does not know our key: if no replica does, an administrator has to admit it";
 pub(crate) const REVOKED: &str = "it says that our key was revoked or replaced";
+/// What a replica advises a client whose MACs are wrong.
+pub(crate) const WRONG_ID: &str = "correct its id in the cluster file, or else in client.entry";
 
 /// Whether the peer reports that our access was revoked, either by closing a connection or by a TLS
 /// alert during the handshake (RFC 9001 section 4.8).

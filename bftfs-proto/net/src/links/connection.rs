@@ -19,7 +19,7 @@ use tokio::task::JoinSet;
 use tracing::{debug, info, warn};
 
 use super::arrivals::Arrivals;
-use super::closed::{explain, is_revoked};
+use super::closed::{WRONG_ID, explain, is_revoked};
 use super::endpoint::{RECEIVE_WINDOW_BYTES, SEND_WINDOW_BYTES};
 use super::mounts::{LastTopics, Topic};
 use super::precedence::Precedence;
@@ -410,7 +410,12 @@ impl Connection {
                 let event = Event::BadFrame(sender);
                 shared.events.send_with_key(sender, self.replica_key, 0, event).await;
             }
-            self.close(Code::Violation, &format!("bad frame: {reject:?}"));
+            // MAC keys depend on the ids, and a client takes its own from a file.
+            let is_client = matches!(self.peer, Principal::Client(_));
+            let advice = (is_client && reject == Reject::Mac)
+                .then(|| format!(": this key is that of {}: {WRONG_ID}", self.peer));
+            let advice = advice.unwrap_or_default();
+            self.close(Code::Violation, &format!("bad frame: {reject:?}{advice}"));
         }
     }
 
