@@ -334,7 +334,10 @@ pub fn main() -> ExitCode {
             code
         }
         Err(error) => {
-            log::complain(&format!("bftfs-node: {error:#}"));
+            // Some errors have their cause in their own text.
+            let mut causes: Vec<_> = error.chain().map(ToString::to_string).collect();
+            causes.dedup_by(|cause, effect| effect.ends_with(cause.as_str()));
+            log::complain(&format!("bftfs-node: {}", causes.join(": ")));
             if unchecked { ExitCode::from(2) } else { ExitCode::FAILURE }
         }
     }

@@ -60,7 +60,17 @@ pub fn payer(client: Option<ClientId>) -> String {
 
 /// Bytes of a balance, for people.
 pub fn size(bytes: i64) -> String {
-    format!("{}{}", if bytes < 0 { "-" } else { "" }, BinaryBytes(bytes.unsigned_abs()))
+    format!("{}{}", if bytes < 0 { "-" } else { "" }, with_unit(bytes.unsigned_abs()))
+}
+
+/// Bytes, for people. What rounds to 1024 of a unit is given in the next one.
+pub fn with_unit(bytes: u64) -> String {
+    let text = BinaryBytes(bytes).to_string();
+    if text.starts_with("1024.") {
+        BinaryBytes(bytes.next_power_of_two()).to_string()
+    } else {
+        text
+    }
 }
 
 impl fmt::Display for ReservationReport {
@@ -70,5 +80,15 @@ impl fmt::Display for ReservationReport {
         write!(f, "{} of {} inodes, ", left.inodes, set.inodes)?;
         write!(f, "{} of {} memory", size(left.memory_bytes), size(set.memory_bytes))?;
         f.write_str(if self.low { ", LOW" } else { "" })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_size_is_never_1024_of_a_unit() {
+        let sizes = [1023, (1 << 20) - 1, (1 << 30) - 9000, (1 << 30) - 65, 65 - (1 << 40)];
+        let shown = ["1023 B", "1.00 MiB", "1023.99 MiB", "1.00 GiB", "-1.00 TiB"];
+        assert_eq!(sizes.map(super::size), shown);
     }
 }

@@ -207,7 +207,7 @@ fn two_administrators_have_to_ask_for_a_change_of_a_replica() {
 fn a_round_of_refreshes_that_needs_two_administrators_touches_no_host() {
     let cluster = Cluster::start(4);
     done(&cluster, &["set", "alice", "--admin"]);
-    done(&cluster, &["approvals", "2"]);
+    assert!(done(&cluster, &["approvals", "2"]).contains("periods or reservations"));
     let dir = cluster.dir.path();
     let certificate = || std::fs::read(dir.join("replica-0/replica.crt")).unwrap();
     let before = certificate();

@@ -248,3 +248,14 @@ fn a_client_with_a_wrong_id_is_told_the_right_one_and_is_not_called_faulty() {
     let status = cluster.wait_until(0, |it| it["counters"]["rejects"]["client 3: Mac"].is_u64());
     assert_eq!(status["caught"], serde_json::json!({}));
 }
+
+#[test]
+fn a_backup_of_a_wrong_data_directory_names_its_cause_once() {
+    let cluster = Cluster::start(1);
+    let mut backup = Command::new(env!("CARGO_BIN_EXE_bftfs-node"));
+    backup.args(["backup", "--dir", "replica-0", "--to", "backups", "--data", "missing"]);
+    backup.arg("--socket").arg(cluster.data(0).join("status.sock"));
+    let output = backup.current_dir(cluster.dir.path()).output().unwrap();
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(said.matches("No such file or directory").count(), 1, "{said}");
+}

@@ -4,7 +4,7 @@ use std::io::{IsTerminal as _, stdout};
 
 use anyhow::bail;
 use bftfs_fs::{Capacity, Errno, Operation, Response};
-use indicatif::HumanBytes;
+use bftfs_node_server::reservations::with_unit;
 
 use super::change::request;
 use crate::tools::admin::connection::{NO_ADMINISTRATOR, Session};
@@ -30,7 +30,7 @@ pub(super) fn capacity(
     }
     let reserved @ [bytes, inodes, memory] = session.reserved();
     if reserved != [0; 3] {
-        let [bytes, memory] = [bytes, memory].map(HumanBytes);
+        let [bytes, memory] = [bytes, memory].map(with_unit);
         eprintln!(
             "{bytes}, {inodes} inodes and {memory} memory of the rest are reserved: see \
              `bftfs-node admin reservations`"
@@ -41,6 +41,6 @@ pub(super) fn capacity(
 
 /// Such as " (4.33 KiB of 1.00 GiB)". Only a terminal gets it, because scripts parse these lines.
 fn with_units(sizes: &[u64]) -> String {
-    let sizes: Vec<_> = sizes.iter().map(|it| HumanBytes(*it).to_string()).collect();
+    let sizes: Vec<_> = sizes.iter().copied().map(with_unit).collect();
     if stdout().is_terminal() { format!(" ({})", sizes.join(" of ")) } else { String::new() }
 }

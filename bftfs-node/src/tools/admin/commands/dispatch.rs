@@ -66,9 +66,9 @@ enum Command {
         command: replicas::Command,
     },
     /// List what waits for other administrators, or set how many have to ask for a change of a
-    /// replica, of an administrator, of the level, of snapshots, of retention, or of this number. A
-    /// joint cluster begins with f+1, who also have to ask for access of clients and for capacity;
-    /// any other with one
+    /// replica, of an administrator, of the level, of snapshots, of retention, of a reservation, or
+    /// of this number. A joint cluster begins with f+1, who also have to ask for access of clients
+    /// and for capacity; any other with one
     Approvals {
         /// How many
         administrators: Option<u32>,

@@ -141,7 +141,7 @@ pub(crate) fn rule(needed: u32) -> String {
         1 => "one administrator changes replicas and administrators".to_owned(),
         _ => format!(
             "{needed} administrators have to ask for a change of replicas, administrators, \
-             schedules or periods, to remove a snapshot, and to raise the level"
+             schedules, periods or reservations, to remove a snapshot, and to raise the level"
         ),
     }
 }
