@@ -13,7 +13,8 @@ use std::ops::Range;
 use bftfs_fs::{Allocation, RUNS_MAX};
 use bytes::Bytes;
 
-/// The size of the smallest page; the sizes of others are multiples of it.
+/// The size of the smallest page. A larger page of the kernel, as on arm64, is remembered as
+/// several of these: the kernel reads all of them at once, and zeroes by bytes.
 pub(super) const PAGE: usize = 4096;
 /// The most bytes that a run adds to a request besides its contents: two numbers below 2^21.
 const RUN_BYTES: usize = 6;
@@ -69,7 +70,8 @@ fn split(offset: u64, length: usize) -> impl Iterator<Item = (u64, usize, usize)
     })
 }
 
-/// The whole pages among bytes that begin at `offset`, and their offset.
+/// The whole pages among bytes that begin at `offset`, and their offset. A kernel with larger pages
+/// may not keep all of these, but then reads them before a mapping can change them.
 pub(crate) fn whole(offset: u64, data: &[u8]) -> Option<(u64, &[u8])> {
     let first = offset.next_multiple_of(PAGE as u64);
     let rest = data.get(usize::try_from(first - offset).ok()?..)?;
@@ -300,6 +302,55 @@ mod tests {
         assert_eq!(&changes.data[..], [9, 8, 8, 8, 0, 0, 0, 0, 0, 0, 0]);
         pages.forget(8192, PAGE);
         assert_eq!(pages.len(), 1);
+    }
+
+    /// The sizes of the kernel's pages on x86-64 and arm64.
+    const KERNEL_PAGES: [usize; 3] = [4 << 10, 16 << 10, 64 << 10];
+
+    /// The runs of a page that the kernel writes back.
+    fn written_back(pages: &mut Pages, offset: u64, page: &[u8]) -> Vec<(usize, usize)> {
+        let runs = runs(&pages.baseline(offset, page, 0), page);
+        pages.hold(offset, page.len(), page);
+        runs
+    }
+
+    #[test]
+    fn a_page_of_any_size_follows_reads_writes_and_truncation() {
+        for size in KERNEL_PAGES {
+            let (mut pages, offset) = (Pages::default(), 3 * size as u64);
+            // The file ends in this page.
+            let mut page = vec![1; size - 100];
+            pages.sized(offset + page.len() as u64);
+            pages.hold(offset, size, &page);
+            (page[0], page[size - 101]) = (2, 2);
+            assert_eq!(written_back(&mut pages, offset, &page), [(0, 1), (size - 101, size - 100)]);
+
+            page[50..size / 2].fill(3);
+            pages.overwrite(offset + 50, &page[50..size / 2]);
+            assert_eq!(written_back(&mut pages, offset, &page), [], "{size}");
+
+            pages.cut(offset + 70);
+            pages.cut(offset + size as u64);
+            page.truncate(70);
+            page.resize(size, 0);
+            page[size - 1] = 4;
+            assert_eq!(written_back(&mut pages, offset, &page), [(size - 1, size)]);
+        }
+    }
+
+    #[test]
+    fn a_part_of_a_larger_page_that_was_written_undoes_no_change_of_another_mount() {
+        for size in KERNEL_PAGES {
+            let (mut pages, offset, data) = (Pages::default(), size as u64, vec![1; size - 1]);
+            if let Some((at, whole)) = whole(offset, &data) {
+                pages.hold(at, whole.len(), whole);
+            }
+            // The kernel did not keep it, and reads what another mount has written meanwhile.
+            let mut page = vec![2; size];
+            pages.hold(offset, size, &page);
+            page[size / 2] = 1;
+            assert_eq!(written_back(&mut pages, offset, &page), [(size / 2, size / 2 + 1)]);
+        }
     }
 
     #[test]
