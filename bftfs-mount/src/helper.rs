@@ -26,7 +26,7 @@ const REMOTE: &str = "bftfs:";
 pub enum Task {
     /// What `bftfs-mount` does with these arguments.
     Mount(Vec<OsString>),
-    /// To give the mount on this directory these flags, with [`remount()`].
+    /// To give the mount on this directory these flags, with `remount`.
     Remount(PathBuf, MountFlags),
     /// Nothing.
     Nothing,

@@ -53,6 +53,7 @@ impl AwaitedFiles {
     }
 
     /// The number of its searches for a path.
+    #[doc(hidden)]
     #[must_use]
     pub fn searches(&self) -> u64 {
         self.searches

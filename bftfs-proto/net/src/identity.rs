@@ -40,6 +40,7 @@ const GROUP_READS: u32 = 0o040;
 /// From 1970 to the end of 9999, which means no expiry (RFC 5280 section 4.1.2.5).
 const ALWAYS: Validity = Validity { from: 0, to: 253_402_300_799 };
 /// A certificate should be renewed when it has fewer days left.
+#[doc(hidden)]
 pub const RENEWAL_DAYS: i64 = 30;
 
 /// Why a certificate and key cannot be used.
@@ -351,6 +352,7 @@ impl Identity {
     }
 
     /// The same for the certificate that is presented. In a joint cluster it ends in 9999.
+    #[doc(hidden)]
     #[must_use]
     pub fn presented_days(&self, is_joint: bool) -> Option<i64> {
         if is_joint { Some(ALWAYS.days_left(SystemTime::now())) } else { self.days_left() }
