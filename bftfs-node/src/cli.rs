@@ -29,7 +29,7 @@ use crate::tools::admin::commands::refresh::{Refresh, refresh};
 use crate::tools::backup::{self, Backup, Restore};
 use crate::tools::copy_pack::{self, CopyPack};
 use crate::tools::salvage::{self, Wanted};
-use crate::tools::{evidence, export, format, inspect, purge, scrub, status};
+use crate::tools::{evidence, export, format, former_data, inspect, purge, scrub, status};
 
 /// The default log filter; `RUST_LOG` overrides it.
 const LOG: &str = "info,quinn=warn,quinn_proto=warn,quinn_udp=error,fjall=error,lsm_tree=error,\
@@ -101,7 +101,8 @@ enum Command {
     /// Add a signed backup to a directory or bucket, beside a running replica: everything that the
     /// cluster has acknowledged so far. Only what is new is copied
     Backup(Backup),
-    /// Check a backup, and create from it the data directory of a replica of a new cluster
+    /// Check a backup, and create from it the data directory of a replica of a new cluster. Run
+    /// `bftfs-certs prepare-restore` first
     Restore {
         #[command(flatten)]
         what: Restore,
@@ -409,6 +410,7 @@ fn execute(command: Command) -> anyhow::Result<ExitCode> {
         }
         Command::Run { which, options } => {
             let (paths, id) = which.split()?;
+            former_data::finish_restore(&paths.cluster, &paths.data);
             bftfs_node_server::run(&paths, id, options)?;
         }
         Command::Inspect(look) => inspect(&look)?,

@@ -8,6 +8,7 @@ pub(crate) mod copy_pack;
 pub(crate) mod evidence;
 pub mod export;
 pub mod format;
+pub(crate) mod former_data;
 pub mod inspect;
 mod metrics;
 mod migrate;

@@ -62,7 +62,7 @@ fn check(old: &ClusterFile, new: &ClusterFile, told: Option<&str>) -> Result<(),
         return Err("is of another kind of cluster: only one of the two is a joint one");
     }
     if joint::is_waiting(new) {
-        return Err("is of a replica that waits for its place: take that of a member");
+        return Err(joint::WAITS);
     }
     let digits = |text: &str| text.replace([' ', '-'], "").to_ascii_lowercase();
     match (new.is_joint(), told) {

@@ -22,12 +22,15 @@ use bftfs_proto::types::{Principal, ReplicaId};
 use bftfs_proto::{Digest, codec};
 
 use crate::files::{self, PRIVATE, PUBLIC, Planned};
-use crate::{
-    CertsError, Key, Period, Subject, check_name, cluster_path, former_cluster_path, give_key,
-    make_place,
-};
+use crate::restoring::{NewKeys, copies};
+use crate::{CertsError, Key, Period, Subject, check_name, cluster_path, give_key, make_place};
 
+pub(crate) use founding::found_over;
 pub use founding::{Founding, found, make_member};
+pub(crate) use member_file::Founder;
+
+/// Why such a cluster file is of no use for a restore.
+pub(crate) const WAITS: &str = "is of a replica that waits for its place: take that of a member";
 
 /// Hexadecimal digits of a fingerprint. One founder chooses parts of two files, so it has to
 /// withstand a search for any collision: that takes 2^80 tries.
@@ -189,7 +192,8 @@ pub fn replace_replica(
 }
 
 /// Gives the cluster a new id before it is restored from a backup. All who have the same
-/// fingerprint get the same id, with any release. The old file is kept at [`former_cluster_path`].
+/// fingerprint get the same id, with any release. The old file is kept at
+/// [`former_cluster_path`](crate::former_cluster_path).
 ///
 /// # Errors
 /// If the file is that of a replica which waits for its place, or if the disk fails.
@@ -197,12 +201,12 @@ pub fn renew_id(dir: &Path) -> Result<ClusterFile, CertsError> {
     let _lock = files::lock(dir)?;
     let mut file = load(dir)?;
     if is_waiting(&file) {
-        let why = "is of a replica that waits for its place: take that of a member";
-        return Err(CertsError::unusable(&file.path, why));
+        return Err(CertsError::unusable(&file.path, WAITS));
     }
-    let former = (former_cluster_path(dir, &file.id), files::read(&file.path)?, PUBLIC);
+    let [saved, marked] = copies(dir, &file, &files::read(&file.path)?, NewKeys::None);
     let hosts = file.hosts();
     (file.id, file.members) = (joint_id(digest(&file)), Members::default());
-    files::replace_all(dir, &[former, (file.path.clone(), file.to_toml_with(&hosts), PUBLIC)])?;
+    let cluster = (file.path.clone(), file.to_toml_with(&hosts), PUBLIC);
+    files::replace_all(dir, &[saved, marked, cluster])?;
     Ok(file)
 }

@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
+use bftfs_certs::cluster_path;
 use bftfs_certs::joint::{self, Founding, fingerprint, is_waiting};
-use bftfs_certs::{cluster_path, former_cluster_path};
 use bftfs_net::cluster_file::{ClusterFile, Durability, parse_bytes};
 use bftfs_net::hosts::{Host, Hosts, Place};
 use bftfs_net::identity::Certificate;
@@ -18,18 +18,18 @@ use clap::Args;
 /// Where the other programs look for the files of a machine.
 pub(crate) const DIR: &str = "/etc/bftfs";
 
-const COMPARE: &str = "Compare the fingerprint with that of each other organisation, in a way that \
-                       none of them controls";
+pub(crate) const COMPARE: &str = "Compare the fingerprint with that of each other organisation, in \
+                                  a way that none of them controls";
 
 /// What each command that makes a certificate needs.
 #[derive(Args)]
-struct Machine {
+pub(crate) struct Machine {
     /// The directory of this machine; created if necessary
     #[arg(long, default_value = DIR)]
-    dir: PathBuf,
+    pub(crate) dir: PathBuf,
     /// Days for which programs up to 0.4.0 accept its certificates. Later ones ignore the dates
     #[arg(long, default_value_t = 365, value_parser = parse_days)]
-    days: u32,
+    pub(crate) days: u32,
 }
 
 #[derive(Args)]
@@ -180,17 +180,7 @@ pub(crate) fn new_id(dir: &Path, level: Option<u32>) -> anyhow::Result<()> {
         "with a new id, a joint cluster begins at level {first}, so that all releases compute the \
          same id. It then rises by itself: leave out --level"
     );
-    let former = former_cluster_path(dir, &ClusterFile::load(&cluster_path(dir))?.id);
-    let file = joint::renew_id(dir).context("the cluster keeps its id")?;
-    println!("cluster {:?} has the new id {}", file.name, file.id);
-    println!("fingerprint {}", fingerprint(&file));
-    println!("Every organisation runs this command once. {COMPARE}.");
-    println!("Then stop each replica, move its data away, restore the same backup, and start it:");
-    println!("  bftfs-node restore --from BACKUPS --signed-by {}", former.display());
-    println!("For a backup from before an earlier new-id, name the cluster file of that time.");
-    println!("Each user gets a copy of {}, and mounts with", file.path.display());
-    println!("  -o restored=COPY,fingerprint={}", fingerprint(&file).replace(' ', "-"));
-    Ok(())
+    joint::renew_id(dir).map(drop).context("the cluster keeps its id")
 }
 
 /// The address of a replica, and its host name if it has one.

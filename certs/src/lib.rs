@@ -18,7 +18,9 @@ mod error;
 mod files;
 mod follow;
 pub mod joint;
+pub mod lost_keys;
 mod plan;
+pub mod restoring;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -387,8 +389,8 @@ fn replace_id(dir: &Path, level: impl FnOnce(u32) -> u32) -> Result<ClusterFile,
     let _lock = files::lock(dir)?;
     let mut file = load_owned(dir)?;
     let id = new_id(level(file.level()))?;
-    let former = former_cluster_path(dir, &file.id);
-    files::replace(&former, &files::read(&file.path)?, files::PUBLIC)?;
+    let text = files::read(&file.path)?;
+    files::replace_all(dir, &restoring::copies(dir, &file, &text, restoring::NewKeys::None))?;
     if file.members.generation == 0 {
         return publish(dir, &with_level(&replace_digits(dir, &file.id, &id)?, &id));
     }

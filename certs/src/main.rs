@@ -1,6 +1,7 @@
 //! `bftfs-certs`: creates and shows the certificates of a cluster.
 
 mod joint_commands;
+mod restore_command;
 
 use std::io::{IsTerminal as _, stdin};
 use std::net::SocketAddr;
@@ -10,6 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use anyhow::{Context as _, bail};
+use bftfs_certs::restoring::NewKeys;
 use bftfs_certs::{
     ClusterPlan, Subject, add_client, cluster_path, finish_new_ca, former_cluster_path,
     init_with_hosts, leaf_paths, make_client, metadata_bound, new_ca, renew, renew_id,
@@ -157,8 +159,11 @@ enum Command {
         /// The replica's id. The next one after the last is that of an additional replica
         replica: u32,
     },
-    /// Give a cluster a new id, before it starts again, empty or from a backup or an archive.
-    /// Data and signatures under the old id become invalid; certificates and keys stay
+    /// Begin a restore from a backup, with or without the former keys: give the cluster a new id,
+    /// and say what to do next. Until the cluster runs, a repetition keeps that id and the keys
+    PrepareRestore(restore_command::PrepareRestore),
+    /// Give a cluster another id each time, before it starts again, empty or from a backup or an
+    /// archive. Data and signatures under the old id become invalid; certificates and keys stay
     NewId {
         /// The directory of the cluster's owner, or of this machine in a joint cluster
         #[arg(long, default_value = joint_commands::DIR)]
@@ -232,7 +237,6 @@ fn run(command: Command) -> anyhow::Result<()> {
             let address = next_address(address.as_ref(), *replica);
             joint_commands::replica(dir, *days, address, ReplicaId(*replica))
         }
-        Command::NewId { dir, level } if is_joint(dir) => joint_commands::new_id(dir, *level),
         Command::Show { dir } if is_joint(dir) => joint_commands::show(dir),
         _ => run_other(command),
     }
@@ -283,6 +287,7 @@ fn run_other(command: Command) -> anyhow::Result<()> {
             println!("  bftfs-node admin ... add {name} --certificate {own}/client.crt \\");
             println!("    --out {own}/cluster.toml");
             println!("Then {own} is all that its machine needs");
+            println!("If a restored cluster knows \"{name}\" already, use `set` in place of `add`");
         }
         Command::Client { dir, days, unlisted: false, yes, name } => {
             if !yes {
@@ -299,6 +304,7 @@ fn run_other(command: Command) -> anyhow::Result<()> {
         Command::Replica { dir, days, address, replica } => {
             new_replica(&dir, days, next_address(address.as_ref(), replica), ReplicaId(replica))?;
         }
+        Command::PrepareRestore(prepare) => prepare.run()?,
         Command::NewId { dir, level } => new_id(&dir, level)?,
         Command::Follow { dir, fingerprint, restart, file } => {
             follow(&dir, &file, fingerprint.as_deref())?;
@@ -310,13 +316,19 @@ fn run_other(command: Command) -> anyhow::Result<()> {
 }
 
 fn new_id(dir: &Path, level: Option<u32>) -> anyhow::Result<()> {
-    let old = former_cluster_path(dir, &ClusterFile::load(&cluster_path(dir))?.id);
-    let file = level.map_or_else(|| renew_id(dir), |level| renew_id_at_level(dir, level));
-    let file = file.context("the cluster keeps its id")?;
-    println!("cluster {:?} has the new id {}", file.name, file.id);
-    println!("its former cluster file is kept as {}", old.display());
-    let steps = AFTER_NEW_ID.replace("FILE", &file.path.display().to_string());
-    println!("{}", steps.replace("by FORMER", &format!("by {}", old.display())));
+    let before = ClusterFile::load(&cluster_path(dir))?;
+    let more = if before.is_joint() {
+        joint_commands::new_id(dir, level)?;
+        "\nEvery organisation runs this command once: each time gives another id"
+    } else {
+        let file = level.map_or_else(|| renew_id(dir), |level| renew_id_at_level(dir, level));
+        file.context("the cluster keeps its id")?;
+        "\nWithout a backup: move the data away, and run bftfs-node format [--import ARCHIVE]"
+    };
+    let option = format!(" --signed-by {}", former_cluster_path(dir, &before.id).display());
+    restore_command::print_steps(dir, NewKeys::None)?;
+    println!("That believes the file just replaced, as{option} would.");
+    println!("For a backup of an earlier id, name the cluster file of that time{more}");
     Ok(())
 }
 
@@ -437,17 +449,6 @@ There is a new CA, and DIR/ca.crt trusts it beside the old one. No restart is ne
   1. copy DIR/ca.crt to /etc/bftfs of every replica and client
   2. bftfs-certs renew --dir DIR, and copy each new certificate to its machine
   3. bftfs-certs new-ca --dir DIR --finish, and copy DIR/ca.crt once more";
-
-const AFTER_NEW_ID: &str = "\
-Next:
-  1. unmount the file system, stop the replicas, and move their data directories away
-  2. copy FILE and the former file to each replica
-  3. for each replica: bftfs-node restore --from BACKUPS --signed-by FORMER ...
-     or bftfs-node format --import ARCHIVE ..., all with the same backup or archive
-     (without --import, the cluster starts empty)
-     For a backup from before an earlier new-id, name the cluster file of that time
-  4. start the replicas. Certificates and keys stay valid
-  5. each user gets a copy of FILE, and mounts with -o restored=COPY";
 
 /// Asks for confirmation before a client gets full access. A script is only warned.
 fn confirm(name: &str) -> anyhow::Result<()> {

@@ -74,11 +74,15 @@ pub(crate) fn import_with(
     let unusable = || format!("the archive {} cannot be used", archive.display());
     used_ids::check(&paths.data, &owner)?;
     let (reader, head) = archive::Reader::open(archive).with_context(unusable)?;
+    let advice = if file.is_joint() {
+        "Found the cluster again first, with new keys (docs/joint-clusters.md)"
+    } else {
+        "Give the cluster a new id first with `bftfs-certs new-id`, which prints the next steps"
+    };
     ensure!(
         head.cluster != Some(owner.cluster),
         "{} was exported under this cluster's id: a replica that still has the old data could undo \
-         the restoration. Give the cluster a new id first with `bftfs-certs new-id`, which prints \
-         the next steps",
+         the restoration. {advice}",
         archive.display()
     );
     // The new cluster has no sessions.
@@ -111,7 +115,7 @@ pub(crate) fn import_with(
         }
         // A joint cluster always begins with its founders, and takes no clients from an archive.
         if new_administrators || file.is_joint() {
-            succession::warn_of_dismissed(&loaded.service, None, &file);
+            succession::warn_of_dismissed(&loaded.service, None, &file, false);
         }
         if new_administrators && !file.is_joint() {
             return known_level(&succession::appoint(store, loaded.root, &file)?.service);

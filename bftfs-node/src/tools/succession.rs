@@ -68,8 +68,14 @@ pub(super) fn locked_out(tree: &Tree, old: &ClusterFile, new: &ClusterFile) -> V
 }
 
 /// Warns of the administrators in `new` whose keys may have lost that right in this state. Only
-/// `old` has the first keys of the clients, and an import has no such file.
-pub(super) fn warn_of_dismissed(tree: &Tree, old: Option<&ClusterFile>, new: &ClusterFile) {
+/// `old` has the first keys of the clients, and an import has no such file. If `is_fresh`, the keys
+/// that `old` lacks were made for this restore.
+pub(super) fn warn_of_dismissed(
+    tree: &Tree,
+    old: Option<&ClusterFile>,
+    new: &ClusterFile,
+    is_fresh: bool,
+) {
     for (id, listed) in new.clients.iter().filter(|(_, it)| it.admin) {
         let known = old.and_then(|old| old.clients.iter().find(|(_, it)| it.key == listed.key));
         let Some(record) = registry::client(tree, *known.map_or(id, |(id, _)| id)) else {
@@ -78,7 +84,7 @@ pub(super) fn warn_of_dismissed(tree: &Tree, old: Option<&ClusterFile>, new: &Cl
         // No file has the keys between that of `old` and the last one.
         let is_outdated =
             |old: &ClusterFile| record.key.is_some_and(|it| old.principal(&it).is_none());
-        let may_be_old = known.is_some() || old.is_none_or(is_outdated);
+        let may_be_old = known.is_some() || !is_fresh && old.is_none_or(is_outdated);
         let administers = record.rule.is_some_and(|rule| rule.admin)
             && record.key.is_none_or(|key| key == listed.key);
         if may_be_old && !administers {

@@ -114,6 +114,17 @@ pub fn found(
     members: &[PathBuf],
     days: u32,
 ) -> Result<ClusterFile, CertsError> {
+    found_over(dir, founding, members, days, false)
+}
+
+/// The same. With `replaces`, another cluster file gives way.
+pub(crate) fn found_over(
+    dir: &Path,
+    founding: &Founding,
+    members: &[PathBuf],
+    days: u32,
+    replaces: bool,
+) -> Result<ClusterFile, CertsError> {
     let period = Period::days(days)?;
     let all = read_all(members)?;
     let host = |(id, founder): (u32, &Founder)| Some((ReplicaId(id), founder.host.clone()?));
@@ -131,7 +142,7 @@ pub fn found(
     }
     files::make_dir(dir)?;
     let _lock = files::lock(dir)?;
-    if file.path.exists() && files::read(&file.path)? != text {
+    if !replaces && file.path.exists() && files::read(&file.path)? != text {
         let why = "is of another cluster, or of other settings: remove it if no replica has \
                    started with it";
         return Err(CertsError::unusable(&file.path, why));

@@ -23,14 +23,14 @@ const VERSION: u32 = 1;
 const FILE_BYTES_MAX: u64 = 16 << 10;
 
 /// What a member file says.
-pub(super) struct Founder {
+pub(crate) struct Founder {
     /// Of the organisation, and of its administrator.
-    pub(super) name: String,
+    pub(crate) name: String,
     /// Of its replica.
-    pub(super) address: SocketAddr,
-    pub(super) host: Option<Host>,
-    pub(super) replica: PublicKey,
-    pub(super) administrator: PublicKey,
+    pub(crate) address: SocketAddr,
+    pub(crate) host: Option<Host>,
+    pub(crate) replica: PublicKey,
+    pub(crate) administrator: PublicKey,
 }
 
 #[derive(Deserialize)]
@@ -57,12 +57,12 @@ impl Founder {
     }
 
     /// The text of the file.
-    pub(super) fn signed_with(&self, replica: &Key) -> String {
+    pub(crate) fn signed_with(&self, replica: &Key) -> String {
         let statement = self.statement();
         format!("{statement}signature = \"{}\"\n", hex(&replica.sign(&statement)))
     }
 
-    pub(super) fn load(path: &Path) -> Result<Self, CertsError> {
+    pub(crate) fn load(path: &Path) -> Result<Self, CertsError> {
         let mut bytes = Vec::new();
         let read = File::open(path).and_then(|it| it.take(FILE_BYTES_MAX).read_to_end(&mut bytes));
         read.map_err(|error| CertsError::Io { doing: "read", path: path.into(), error })?;
@@ -103,7 +103,7 @@ impl Founder {
     }
 
     /// What two founders have in common, though each needs its own.
-    pub(super) fn shared_with(&self, other: &Self) -> Option<&'static str> {
+    pub(crate) fn shared_with(&self, other: &Self) -> Option<&'static str> {
         let keys = |it: &Self| [it.replica, it.administrator];
         let shared = [
             ("name", self.name == other.name),

@@ -60,6 +60,10 @@ impl Session {
         let client = ClientHandle::spawn(cluster, certificate, key)?;
         let readiness = client.ready_blocking(timeout);
         ensure!(readiness.is_ready(), "no quorum within {timeout:?}: {readiness}");
+        if !file.is_joint() {
+            // No replica runs in the owner's directory, to end a restore there.
+            bftfs_certs::restoring::finish(cluster);
+        }
         let connection = Connection::new(&client, timeout, undelegated(timeout));
         Ok(Self { id, identity, file, client, connection, timeout })
     }

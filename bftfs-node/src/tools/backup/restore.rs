@@ -3,10 +3,13 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver};
-use std::{fmt, io, iter, thread};
+use std::{fmt, fs, io, iter, thread};
 
-use anyhow::{Context as _, ensure};
-use bftfs_net::ClusterFile;
+use anyhow::{Context as _, bail, ensure};
+use bftfs_certs::restoring::{self, NewKeys, Restoring};
+use bftfs_certs::{former_cluster_path, joint};
+use bftfs_net::text::plain;
+use bftfs_net::{ClusterFile, nofollow};
 use bftfs_node_server::bucket::ColdSettings;
 use bftfs_node_server::certified::{Certified, Signers};
 use bftfs_node_server::level::known_level;
@@ -30,10 +33,17 @@ use crate::tools::archive::warn_of_mark;
 use crate::tools::checked::open_untrusted;
 use crate::tools::owner::as_owner;
 use crate::tools::progress::progress_bar;
-use crate::tools::{succession, used_ids};
+use crate::tools::{former_data, succession, used_ids};
 
 /// Blocks that are read, and not yet written.
 const READ_AHEAD_BLOCKS: usize = 64;
+
+/// The file in the data directory with what `restore` has printed.
+const REPORT: &str = "restored.txt";
+
+const UNPREPARED: &str = "no restore is prepared here: run `bftfs-certs prepare-restore`, which \
+                          prints the next steps. If the cluster file has its new id already, name \
+                          the former one with --signed-by";
 
 /// Which backup to restore, and whom to believe.
 #[derive(Clone, Debug, clap::Args)]
@@ -44,16 +54,16 @@ pub(crate) struct Restore {
     /// The backup. All replicas must start with the same one [default: the newest]
     #[arg(long, value_name = "NAME")]
     pub(super) backup: Option<String>,
-    /// A cluster file from before `bftfs-certs new-id`, with whose keys the signatures are checked.
-    /// It must not come from whoever keeps the backups
+    /// The cluster file with whose keys the signatures are checked. It must not come from whoever
+    /// keeps the backups [default: the one that `bftfs-certs` has just replaced]
     #[arg(long, value_name = "FILE")]
-    pub(super) signed_by: PathBuf,
+    pub(super) signed_by: Option<PathBuf>,
     /// Also restore a backup that was signed with keys which the replicas no longer had by then.
     /// Whoever has collected these keys can have forged it
     #[arg(long)]
     pub(super) accept_former_keys: bool,
     /// For lost keys: the administrators in the cluster file replace all those of the backup. Give
-    /// it on every replica or on none
+    /// it on every replica or on none. It is implied if `bftfs-certs prepare-restore` made new keys
     #[arg(long)]
     pub(super) new_administrators: bool,
     /// As for `run`: contents move there meanwhile, so they need not fit on the local disk
@@ -77,6 +87,8 @@ pub(super) struct Restored {
     signed: Signers,
     #[serde(flatten)]
     pub(super) admitted: Admitted,
+    /// That of the new cluster file, if the cluster is a joint one.
+    fingerprint: Option<String>,
 }
 
 /// Checks a backup and creates a data directory with its file system. After an error there is none.
@@ -89,7 +101,11 @@ pub(super) fn restore(
 ) -> anyhow::Result<Restored> {
     let member = Member::load(paths, me)?;
     what.cold.as_deref().map(ColdSettings::load).transpose()?;
-    let old = ClusterFile::load(&what.signed_by)?;
+    refuse_repetition(paths, &member)?;
+    let prepared = Restoring::load(&paths.cluster)?.filter(|it| it.is_prepared);
+    let given = what.signed_by.as_deref().map(ClusterFile::load).transpose()?;
+    let old = given.or_else(|| Some(prepared.as_ref()?.former.clone())).context(UNPREPARED)?;
+    let first = if prepared.is_some() { "new-id" } else { "prepare-restore" };
     let dir = open()?;
     let name = dir.choose(what.backup.as_deref())?;
     let refused = || format!("backup {name} is not restored");
@@ -97,8 +113,16 @@ pub(super) fn restore(
     ensure!(
         backup.cluster != member.file.id,
         "backup {name} was made under this cluster's id: a replica that still has the old data \
-         could undo the restore. Give the cluster a new id first with `bftfs-certs new-id`, which \
+         could undo the restore. Give the cluster a new id first with `bftfs-certs {first}`, which \
          prints the next steps"
+    );
+    ensure!(
+        what.signed_by.is_some() || backup.cluster == old.id,
+        "backup {name} is not of the id that was just replaced, but of {}. If you mean to go back \
+         so far, give --signed-by your own cluster file of that time, such as {}. Whoever has the \
+         keys of that time can have forged the backup",
+        backup.cluster,
+        former_cluster_path(&paths.cluster.with_file_name(""), &backup.cluster).display()
     );
     // Programs of that level would forget the approvals.
     ensure!(
@@ -122,11 +146,33 @@ pub(super) fn restore(
         former_keys(&backup)
     );
     let packs = dir.packs(Purpose::Read)?;
+    let keys = prepared.map(|it| it.keys);
     let (state, admitted) =
-        create(paths, &member, &backup, &packs, &old, what).with_context(refused)?;
+        create(paths, &member, &backup, &packs, (&old, keys), what).with_context(refused)?;
     used_ids::note(&paths.data, &member.owner);
     let (backup, state) = (Summary::of(&backup), state.to_string());
-    Ok(Restored { cluster_name: old.name, backup, state, signed, admitted })
+    let fingerprint = member.file.is_joint().then(|| joint::fingerprint(&member.file));
+    let restored =
+        Restored { cluster_name: old.name, backup, state, signed, admitted, fingerprint };
+    let path = paths.data.join(REPORT);
+    if let Err(why) = as_owner(&paths.data, || fs::write(&path, restored.to_string())) {
+        warn!("cannot keep this report in {}: {why:#}", path.display());
+    }
+    Ok(restored)
+}
+
+/// Shows the report again, to whoever has missed the end of a restore that has not run yet.
+fn refuse_repetition(paths: &Paths, member: &Member) -> anyhow::Result<()> {
+    let is_done = former_data::cluster_of(&paths.data) == Some(member.file.id)
+        && paths.cluster.with_file_name(restoring::FILE).exists();
+    let Some(report) = nofollow::read(&paths.data.join(REPORT)).ok().filter(|_| is_done) else {
+        return Ok(());
+    };
+    report.lines().for_each(|line| eprintln!("{}", plain(line.as_bytes())));
+    bail!(
+        "nothing was changed: this replica is restored already, as shown above. For another backup \
+         or other options, all replicas need another id, from `bftfs-certs new-id`"
+    )
 }
 
 /// Rules belong to the ids of clients, and `bftfs-certs init` assigns those by order.
@@ -144,13 +190,14 @@ fn check_clients(old: &ClusterFile, new: &ClusterFile) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns the digest of the stored state, and who has access to it.
+/// Returns the digest of the stored state, and who has access to it. `prepared` is `None` unless
+/// `bftfs-certs` has just replaced the cluster file.
 fn create(
     paths: &Paths,
     member: &Member,
     backup: &Certified,
     packs: &Packs,
-    old: &ClusterFile,
+    (old, prepared): (&ClusterFile, Option<NewKeys>),
     what: &Restore,
 ) -> anyhow::Result<(Digest, Admitted)> {
     let StateRoot { time, service, .. } = backup.root;
@@ -162,6 +209,10 @@ fn create(
     let mut bytes = 0;
     let count = |digest, _| packs.place(&digest).map(|place| bytes += u64::from(place.len));
     packs.each_block(service, count).map_err(advised)?;
+    if prepared.is_some() {
+        as_owner(&paths.data, || former_data::set_aside(&paths.data, member.file.id))?;
+    }
+    let is_fresh = prepared.is_some_and(|keys| keys != NewKeys::None);
     // The new cluster has no sessions. For `members`, see `HostedService::adopt`.
     let sessions = Tree::new().seal();
     let members = backup.digest();
@@ -190,8 +241,8 @@ fn create(
         store.import(checkpoint.clone(), sessions.added.iter().cloned().map(Ok).chain(blocks))?;
         let mut tree = open_untrusted(service, Arc::new(store.blocks())).map_err(failed)?;
         let level = known_level(&tree)?;
-        if what.new_administrators {
-            succession::warn_of_dismissed(&tree, Some(old), &member.file);
+        if what.new_administrators || is_fresh {
+            succession::warn_of_dismissed(&tree, Some(old), &member.file, is_fresh);
             let changed = succession::appoint(store, root, &member.file)?;
             (stored, tree) = (changed.root, changed.service);
         }
@@ -228,11 +279,26 @@ impl fmt::Display for Restored {
         writeln!(f, "signed by  replicas {}{keys}", signers.join(", "))?;
         writeln!(f, "approvals  {}", self.admitted.approvals)?;
         self.admitted.clients.iter().try_for_each(|client| writeln!(f, "client     {client}"))?;
+        writeln!(f, "{UNDONE}")?;
+        let (also, option) = self.fingerprint.as_ref().map_or_else(Default::default, |it| {
+            (format!(", and the\n     fingerprint {it}"), " --fingerprint DIGITS")
+        });
         writeln!(
             f,
-            "All replicas must print the same digest and state. Clients have the access of that \
-             time: repeat any later revocations and changes of keys. Later holds are gone, and \
-             erased files are back: repeat those holds and erasures too"
+            "  1. Check the time. All replicas must print the same digest and state{also}"
+        )?;
+        writeln!(
+            f,
+            "  2. If so, start each: systemctl start bftfs-node; bftfs-node status --check"
+        )?;
+        writeln!(f, "  3. Compare `bftfs-node admin list` with your records")?;
+        writeln!(
+            f,
+            "  4. Send users the new cluster file. They run: bftfs-certs follow FILE{option}"
         )
     }
 }
+
+const UNDONE: &str = "\
+The keys above are valid: later revocations and changes of keys are undone. Later holds are gone,
+and erased files are back. Repeat those changes as soon as the cluster runs. Next:";

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 use bftfs_fs::{RegisteredClient, Rule, approvals, registry};
 use bftfs_net::ClusterFile;
 use bftfs_node_server::certified::Certified;
-use bftfs_proto::Tree;
+use bftfs_proto::{Digest, Tree};
 use serde::Serialize;
 
 /// A backup, as its file describes it.
@@ -69,6 +69,8 @@ pub(super) struct Client {
     pub(super) name: String,
     /// `None` if its access is revoked.
     pub(super) rule: Option<Rule>,
+    /// The key that has this access.
+    key: Option<String>,
 }
 
 impl Admitted {
@@ -78,9 +80,11 @@ impl Admitted {
         let listed = file.clients.keys().map(|id| (*id, unrestricted.clone()));
         let mut records: std::collections::BTreeMap<_, _> = listed.collect();
         records.extend(registry::clients(tree));
-        let clients = records.into_iter().map(|(id, RegisteredClient { name, rule, .. })| {
+        let clients = records.into_iter().map(|(id, RegisteredClient { name, rule, key, .. })| {
+            let key = key.or_else(|| Some(file.clients.get(&id)?.key)).filter(|_| rule.is_some());
+            let key = key.map(|key| Digest(key.0).to_string());
             let listed = file.clients.get(&id).filter(|_| name.is_empty());
-            Client { id: id.0, name: listed.map_or(name, |listed| listed.name.clone()), rule }
+            Client { id: id.0, name: listed.map_or(name, |listed| listed.name.clone()), rule, key }
         });
         Self { approvals: approvals::needed(tree), clients: clients.collect() }
     }
@@ -94,6 +98,7 @@ impl fmt::Display for Client {
         f.write_str(if rule.read_only { "reads" } else { "reads and writes" })?;
         f.write_str(if rule.subtree.is_some() { " one directory" } else { " everything" })?;
         f.write_str(if has_ids { ", as some users" } else { "" })?;
-        f.write_str(if rule.admin { ", administers" } else { "" })
+        f.write_str(if rule.admin { ", administers" } else { "" })?;
+        self.key.iter().try_for_each(|key| write!(f, "\n           key {key}"))
     }
 }

@@ -255,7 +255,7 @@ impl World {
         let what = Restore {
             from: self.backups(),
             backup,
-            signed_by,
+            signed_by: Some(signed_by),
             accept_former_keys,
             new_administrators: false,
             cold: None,

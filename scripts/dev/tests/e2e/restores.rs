@@ -163,6 +163,118 @@ fn a_user_follows_a_joint_cluster_through_restores_with_and_without_its_keys() -
     run(JOINT)
 }
 
+/// Four founders have made an encrypted backup, and have stopped.
+const BACKED_UP: &str = r#"
+    all='east north south west'; port=$PORT
+    for it in $all; do certs $it member $it --address 127.0.0.1:$((port++)); done
+    for it in $all; do
+        certs $it found --name test --capacity 7G */*.member; new_disk $it; node $it format
+        start $it
+    done
+    admin east list
+    install -m600 /dev/null b.toml; echo "directory = '$PWD/backups'" >b.toml
+    ./node backup new-key >>b.toml
+    back_up() { ./node backup --to $1 --cluster east/cluster.toml --data east/data; }
+    back_up b.toml
+    sums() { sha256sum $1/cluster.toml $1/*.key; }
+"#;
+
+#[test]
+fn each_step_of_a_restore_can_be_repeated_until_the_replica_has_run() -> Result<()> {
+    let script = r#"
+        restore() { node $1 restore --from b.toml; }
+        fails 'run `bftfs-certs prepare-restore`' restore east
+        first=$(grep -m1 -oP '^id = "\K.{12}' east/cluster.toml)
+        certs east prepare-restore; sums east >before
+        fails 'stop the replica' restore east; stop
+        fails 'name a file with the settings' node east restore --from backups
+        # A service that is restarted too early ends nothing.
+        fails 'belongs to' node east run
+        certs east prepare-restore | grep 'nothing has changed'; sha256sum -c before
+
+        # An earlier attempt was killed while it moved the data.
+        old=east/data/before-restore-$first; cp -a east/data kept; rmdir kept/lost+found
+        install -d -o900 $old; mv east/data/journal $old
+        cp -a north spare; certs spare new-id
+        for it in $all; do certs $it prepare-restore; restore $it >$it.said; done
+        for it in $all; do cmp {east,$it}.said; done
+        cmp {spare,north}/cluster.toml; diff -r --no-dereference -x '*.sock' kept $old
+        [[ $(find east/data ! -user 900 ! -type l) == east/data/lost+found ]]
+        grep 'revocations and changes of keys are undone' east.said
+        grep -F "key $(certs west show | grep -oP '"west", founder, key \K.*')" east.said
+        grep -F "$(certs west show | grep ^fingerprint)" east.said
+        fails "$(grep ^state east.said)" restore east
+        certs east prepare-restore; sha256sum -c before
+
+        for it in $all; do start $it; done; admin east list; back_up later; stop
+        fails 'no restore is prepared' restore east
+        fails 'already started' node east restore --from b.toml --signed-by east/cluster-$first.toml
+
+        # The next restore has another id, and the backup does not choose its file.
+        certs east prepare-restore; fails FAILED sha256sum -c before
+        fails 'not of the id that was just replaced' restore east
+        cp -a east other; node other restore --from later
+        node east restore --from b.toml --signed-by east/cluster-$first.toml
+    "#;
+    run(&format!("{BACKED_UP}{script}"))
+}
+
+#[test]
+fn a_joint_cluster_gets_new_keys_once_however_often_it_asks() -> Result<()> {
+    let script = r#"
+        stop; ./node export --out archive --cluster east/cluster.toml --data east/data
+        fails 'Found the cluster again' ./node format $(of east replica) --data new --import archive
+
+        cp east/cluster.toml copy.toml; sha256sum <west/client.key >west.sum; rm -r east north south
+        fails 'your own copy' certs east prepare-restore
+        new() { certs $1 prepare-restore --new-keys --cluster copy.toml "${@:2}"; }
+        fails 'gives --new-keys --founder' new east
+        fails 'has no founder' new east --founder centre --address 127.0.0.1
+        keys() {
+            port=$PORT
+            for it in $all; do new $it --founder $it --address 127.0.0.1:$((port++)); done
+        }
+        keys; sha256sum */*.{key,member} >before
+        sha256sum -c west.sum <west/former-keys-1/client.key
+        fails 'name the new member files' certs east prepare-restore
+        # West is given a wrong file at first.
+        certs other member east --address 127.0.0.9
+        certs west prepare-restore {other,north,south,west}/*.member; rm -r other
+        for _ in 1 2; do
+            keys; for it in $all; do certs $it prepare-restore */*.member >said; done
+            sha256sum -c before; cmp {east,west}/cluster.toml
+        done
+        [[ $(<said) == *'bftfs-node restore'* && $(<said) != *format* ]]
+        certs east show | grep "$((7 << 30)) bytes"
+        for it in east north south; do new_disk $it; done
+        for it in $all; do node $it restore --from b.toml 2>>warned >$it.said; start $it; done
+        cmp {east,west}.said; [[ $(<warned) != *WARN* ]]
+        agree east west capacity --bytes 5G
+    "#;
+    run(&format!("{BACKED_UP}{script}"))
+}
+
+#[test]
+fn an_owner_prepares_each_restore_once_with_or_without_keys() -> Result<()> {
+    run(r#"
+        certs ca init --replicas 1 --port $PORT --client zoe alice
+        r=replica; cp -r ca/replica-0 $r; new_disk $r; node $r format; start $r
+        owner() { ./node admin --timeout 60 --dir ca "$@"; }
+        owner set zoe --read-only
+        for options in '' --new-administrators --new-keys; do
+            rm -rf backups; owner capacity --bytes 1G; back_up $r; stop
+            [[ -z $options ]] || rm ca/client-admin/client.key
+            [[ $options != --new-keys ]] || rm ca/ca.key $r/replica.key
+            certs ca prepare-restore $options; fails differ cmp {ca,$r}/cluster.toml
+            sha256sum ca/{cluster.toml,ca.key,{client,replica}-*/*.key} >before
+            certs ca prepare-restore $options; certs ca prepare-restore; sha256sum -c before
+            cp ca/replica-0/* ca/restoring.toml $r
+            node $r restore --from backups 2>said; [[ $(<said) != *WARN* ]]
+            start $r; owner list | grep '"zoe": read-only'
+        done
+    "#)
+}
+
 #[test]
 fn root_writes_nothing_through_the_links_of_a_replicas_user() -> Result<()> {
     run(LINKS)

@@ -66,11 +66,14 @@ s3() {
 
 healthy() { timeout 120 sh -c 'until bftfs-node status --check; do sleep 0.2; done' >/dev/null; }
 
+greets_again() {
+    bftfs-mount --daemon --log /var/log/bftfs-mount.log "$@" /mnt/bftfs &&
+        grep -qx hello /mnt/bftfs/greeting && umount /mnt/bftfs
+}
+
 # greets DIR [OPTION...]: installs a client's directory, and reads the greeting through a new mount.
 greets() {
-    rm -rf /etc/bftfs && cp -r "$1" /etc/bftfs &&
-        bftfs-mount --daemon --log /var/log/bftfs-mount.log "${@:2}" /mnt/bftfs &&
-        grep -qx hello /mnt/bftfs/greeting && umount /mnt/bftfs
+    rm -rf /etc/bftfs && cp -r "$1" /etc/bftfs && greets_again "${@:2}"
 }
 
 lose_disk() {

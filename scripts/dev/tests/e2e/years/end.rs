@@ -87,15 +87,17 @@ impl Site<'_> {
         self.run(ALICE, "umount /mnt/a")?;
         self.run(BOB, "umount /mnt/b")?;
         for host in self.replicas {
-            self.run(host, "lose_disk")?;
+            self.run(host, "systemctl stop bftfs-node")?;
         }
         let restore = format!(
-            "cp /etc/bftfs/cluster.toml /etc/bftfs/former.toml; bftfs-certs new-id
-            bftfs-node restore --from backup --backup {name} --signed-by /etc/bftfs/former.toml
-            systemctl start bftfs-node"
+            "bftfs-certs prepare-restore | grep ^fingerprint
+            bftfs-node restore --from backup --backup {name} 2>&1 | grep -e ^digest -e ^state"
         );
+        let said = self.replicas.iter().map(|host| self.run(host, &restore));
+        let said = said.collect::<Result<Vec<_>>>()?;
+        ensure!(said.iter().all(|it| *it == said[0] && it.lines().count() == 3), "{said:?}");
         for host in self.replicas {
-            self.run(host, &restore)?;
+            self.run(host, "systemctl start bftfs-node; rm -r /var/lib/bftfs/before-restore-*")?;
         }
         let shown = self.run(EAST, "cp /etc/bftfs/cluster.toml new.toml; bftfs-certs show")?;
         let fingerprint = shown.lines().find_map(|it| it.strip_prefix("fingerprint "));

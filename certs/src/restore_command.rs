@@ -1,0 +1,128 @@
+//! `bftfs-certs prepare-restore`.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::ensure;
+use bftfs_certs::restoring::{self, NewKeys, Restoring};
+use bftfs_certs::{cluster_path, joint, lost_keys, renew_id};
+use bftfs_net::ClusterFile;
+use bftfs_net::hosts::{Host, Place};
+use clap::Args;
+
+use crate::joint_commands::{COMPARE, Machine};
+
+#[derive(Args)]
+pub(crate) struct PrepareRestore {
+    /// After --new-keys in a joint cluster: the new member files of all founders
+    #[arg(value_name = "FILE", conflicts_with_all = ["new_keys", "new_administrators"])]
+    members: Vec<PathBuf>,
+    /// For lost keys: make new ones for the replicas and for the clients in the cluster file, and
+    /// any CA. In a joint cluster, all organisations do so
+    #[arg(long)]
+    new_keys: bool,
+    /// For one owner: make new keys only for the administrators in the cluster file
+    #[arg(long, conflicts_with = "new_keys")]
+    new_administrators: bool,
+    /// Your own copy of the cluster file, if the directory has lost it. It must not come from
+    /// whoever keeps the backups
+    #[arg(long, value_name = "FILE", requires = "new_keys")]
+    cluster: Option<PathBuf>,
+    /// In a joint cluster: the founder whose place this organisation has
+    #[arg(long, value_name = "NAME", requires_all = ["new_keys", "address"])]
+    founder: Option<String>,
+    /// As for `member`
+    #[arg(long, requires = "founder")]
+    address: Option<Place>,
+    /// As for `member`
+    #[arg(long, value_name = "NAME", requires = "founder")]
+    host: Option<Host>,
+    /// As for `member`
+    #[arg(long, value_name = "FILE", requires = "founder")]
+    administrator: Option<PathBuf>,
+    #[command(flatten)]
+    machine: Machine,
+}
+
+const LOST: &str =
+    "without the keys, add --new-keys, and --cluster with your own copy of that file";
+const AS_FOUNDER: &str = "--new-keys --founder NAME --address ADDRESS";
+
+impl PrepareRestore {
+    pub(crate) fn run(self) -> anyhow::Result<()> {
+        let Machine { dir, days } = &self.machine;
+        let path = cluster_path(dir);
+        let begun = Restoring::load(&path)?;
+        let given = self.cluster.as_deref().map(ClusterFile::load).transpose()?;
+        if let (Some(given), Some(Restoring { former, .. })) = (&given, &begun) {
+            let (copy, given_path) = (former.path.display(), given.path.display());
+            ensure!(
+                given.to_toml() == former.to_toml(),
+                "a restore has begun with another file than {given_path}. To go on, leave out \
+                 --cluster. To begin again, remove {copy}"
+            );
+        }
+        let (kind, is_prepared) =
+            begun.as_ref().map_or((NewKeys::None, false), |it| (it.keys, it.is_prepared));
+        let former = begun.map(|it| it.former).or(given);
+        let former = former.map_or_else(|| ClusterFile::load(&path), Ok);
+        let former = former.map_err(|why| anyhow::anyhow!("{why}. To restore {LOST}"))?;
+        let keys = match (self.new_keys, self.new_administrators) {
+            (true, _) => NewKeys::All,
+            (_, true) => NewKeys::Administrators,
+            _ => kind,
+        };
+        if let (Some(name), Some(mut place), true) =
+            (&self.founder, self.address, former.is_joint())
+        {
+            place.host = self.host.or(place.host);
+            let founder = (&name[..], &place, self.administrator.as_deref());
+            let made = lost_keys::make_member(dir, &former, founder, *days)?;
+            println!("Hand {} to the other organisations. It is public", made.display());
+            println!("With the new files of all, each runs: bftfs-certs prepare-restore FILE...");
+            return Ok(());
+        }
+        let lacks_founder = former.is_joint() && (self.new_keys || self.new_administrators);
+        ensure!(!lacks_founder, "for new keys, each organisation gives {AS_FOUNDER}");
+        ensure!(self.founder.is_none(), "a cluster of one owner has no --founder: leave that out");
+        let is_founding = former.is_joint() && keys == NewKeys::All;
+        if !self.members.is_empty() {
+            ensure!(is_founding, "member files are for a joint cluster, after {AS_FOUNDER}");
+            lost_keys::found(dir, &former, &self.members, *days)?;
+        } else if is_prepared && keys == kind {
+            println!("This restore was prepared before, so nothing has changed.");
+            println!("If a replica has run under this id since, use `bftfs-certs new-id` instead");
+        } else if keys != NewKeys::None {
+            ensure!(!is_founding, "this machine has new keys: name the new member files of all");
+            lost_keys::rekey(dir, &former, keys, *days)?;
+        } else if former.is_joint() {
+            joint::renew_id(dir)?;
+        } else {
+            renew_id(dir)?;
+        }
+        print_steps(dir, keys)?;
+        if keys == NewKeys::None {
+            let or = if former.is_joint() { "" } else { ", or only with --new-administrators" };
+            println!("If keys are lost, first repeat this command with --new-keys{or}");
+        }
+        Ok(())
+    }
+}
+
+/// Says what follows a new id.
+pub(crate) fn print_steps(dir: &Path, keys: NewKeys) -> anyhow::Result<()> {
+    let file = ClusterFile::load(&cluster_path(dir))?;
+    let (own, copy) = (dir.display(), dir.join(restoring::FILE).display().to_string());
+    println!("cluster {:?} has the new id {}", file.name, file.id);
+    if file.is_joint() {
+        println!("fingerprint {}\n{COMPARE}.", joint::fingerprint(&file));
+    } else if keys == NewKeys::All {
+        println!("Copy {own}/replica-N/* and {copy} to /etc/bftfs of each replica N.");
+        println!("Each user needs a new {own}/client-NAME as its /etc/bftfs.");
+    } else {
+        println!("Copy {own}/cluster.toml and {copy} to /etc/bftfs of each replica.");
+    }
+    println!("Unmount everywhere. Then stop each replica, and restore the same backup there:");
+    println!("  bftfs-node restore --from BACKUPS");
+    println!("BACKUPS is their directory or, if encrypted or in a bucket, their file of settings");
+    Ok(())
+}

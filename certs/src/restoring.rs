@@ -1,0 +1,80 @@
+//! The mark of a directory that is being prepared for a restore (decision 0054).
+//!
+//! From then until the restored cluster runs, `restoring.toml` is a copy of the cluster file that
+//! was replaced. So the operator chooses whose signatures count, and never a backup.
+
+use std::path::Path;
+
+use bftfs_net::cluster_file::ClusterFile;
+
+use crate::files::{self, PUBLIC, Planned};
+use crate::{CertsError, former_cluster_path};
+
+/// The name of that copy, beside the cluster file.
+pub const FILE: &str = "restoring.toml";
+
+/// Which keys a restore replaces.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NewKeys {
+    /// All keys stay.
+    None,
+    /// Those of one owner's administrators.
+    Administrators,
+    /// All that the cluster file lists, and any CA.
+    All,
+}
+
+impl NewKeys {
+    /// The first line of [`FILE`].
+    fn heading(self) -> &'static str {
+        match self {
+            Self::None => "# Replaced for a restore\n",
+            Self::Administrators => "# Replaced for a restore with new administrators\n",
+            Self::All => "# Replaced for a restore with new keys\n",
+        }
+    }
+}
+
+/// A restore whose cluster has not run yet.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Restoring {
+    /// The cluster file that proves the backups.
+    pub former: ClusterFile,
+    /// Which keys are new.
+    pub keys: NewKeys,
+    /// Whether the cluster file has its new id.
+    pub is_prepared: bool,
+}
+
+impl Restoring {
+    /// Reads what is beside this cluster file.
+    ///
+    /// # Errors
+    /// If [`FILE`] is there, and cannot be used.
+    pub fn load(cluster: &Path) -> Result<Option<Self>, CertsError> {
+        let path = cluster.with_file_name(FILE);
+        let Some(text) = path.exists().then(|| files::read(&path)).transpose()? else {
+            return Ok(None);
+        };
+        let former = ClusterFile::parse(&text, &path)?;
+        let mut kinds = [NewKeys::Administrators, NewKeys::All].into_iter();
+        let keys = kinds.find(|it| text.starts_with(it.heading())).unwrap_or(NewKeys::None);
+        let is_prepared = ClusterFile::load(cluster).is_ok_and(|it| it.id != former.id);
+        Ok(Some(Self { former, keys, is_prepared }))
+    }
+}
+
+/// Notes that the cluster of this file runs, so that the next restore gets another id.
+pub fn finish(cluster: &Path) {
+    if matches!(Restoring::load(cluster), Ok(Some(Restoring { is_prepared: true, .. }))) {
+        // If it stays, `restore` refuses the backups of this id, and advises `new-id`.
+        let _ = files::remove(&cluster.with_file_name(FILE));
+    }
+}
+
+/// The two copies of a cluster file that is about to be replaced.
+pub(crate) fn copies(dir: &Path, file: &ClusterFile, text: &str, keys: NewKeys) -> [Planned; 2] {
+    let marked = (dir.join(FILE), format!("{}{text}", keys.heading()), PUBLIC);
+    [(former_cluster_path(dir, &file.id), text.into(), PUBLIC), marked]
+}
