@@ -24,8 +24,8 @@ pub(crate) fn missing_names(files: &[Text]) -> Vec<String> {
 
 /// Options in documents that no source has, as text or as a field of a command line.
 pub(crate) fn missing_options(files: &[Text]) -> Vec<String> {
-    /// Of docker, git, rsync, rclone and getfattr.
-    const FOREIGN: [&str; 13] = [
+    /// Of docker, kubectl, git, rsync, rclone and getfattr.
+    const FOREIGN: [&str; 15] = [
         "no-super",
         "no-o",
         "cap-add",
@@ -39,6 +39,8 @@ pub(crate) fn missing_options(files: &[Text]) -> Vec<String> {
         "chmod",
         "no-implied-dirs",
         "no-unicode-normalization",
+        "vfs-cache-mode",
+        "from-file",
     ];
     let (documents, sources): (Vec<_>, Vec<_>) =
         files.iter().partition(|file| file.path.ends_with(".md"));

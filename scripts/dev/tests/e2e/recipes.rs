@@ -144,6 +144,11 @@ mod long {
     }
 
     #[test]
+    fn a_gateway_keeps_what_it_has_acknowledged() {
+        follow("gateway", OUTAGE_SECS);
+    }
+
+    #[test]
     fn restic_skips_the_unchanged_files_of_a_snapshot() {
         follow("restic", OUTAGE_SECS);
     }
@@ -171,6 +176,11 @@ mod long {
     #[test]
     fn samba_takes_uploads_with_mapped_ids() {
         follow_mapped("samba");
+    }
+
+    #[test]
+    fn a_gateway_works_with_mapped_ids() {
+        follow_mapped("gateway");
     }
 
     #[test]

@@ -88,7 +88,7 @@ refused() { fails 'not permitted' "$@"; }
 
 # fails_unmounted TEXT: that block stores nothing in directories of the local disk.
 fails_unmounted() {
-    mkdir -p local/a/{cases,secrets,uploads}
+    mkdir -p local/a/{cases,secrets,uploads} local/gateway/objects
     TOP=$TOP/local fails system.bftfs.retention recipe "$1"
     [[ -z $(find local -mindepth 3) ]]
 }

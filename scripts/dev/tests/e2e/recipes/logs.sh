@@ -106,7 +106,7 @@ send 11 20
 has 1 20 "$(log_of three)"
 interrupt KILL
 
-recipe 'async_append'
+recipe 'async_append /mnt/fast'
 for line in {1..50}; do echo "line $line"; done >>fast/logs/fast
 has 1 50 b/logs/fast
 
