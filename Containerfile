@@ -1,4 +1,4 @@
-# Images of a replica and of a mount; docs/deploy.md says how to run them.
+# Images of a replica and of a mount; docs/containers.md says how to run them.
 #   podman build --target node --tag bftfs-node .
 #   podman build --target mount --tag bftfs-mount .
 FROM docker.io/library/rust:1.95-bookworm AS build
@@ -7,6 +7,10 @@ COPY . .
 RUN cargo build --release --locked -p bftfs-node -p bftfs-mount -p bftfs-certs
 
 FROM docker.io/library/debian:bookworm-slim AS node
+# The certificates are for buckets behind TLS, and ssh-keygen signs receipts.
+RUN apt-get update \
+    && apt-get install --yes --no-install-recommends ca-certificates openssh-client \
+    && rm -rf /var/lib/apt/lists/*
 RUN useradd --system --uid 900 --user-group --home-dir /var/lib/bftfs bftfs \
     && install --directory --owner bftfs --group bftfs --mode 700 /var/lib/bftfs
 COPY --from=build /src/target/release/bftfs-node /src/target/release/bftfs-certs /usr/bin/
