@@ -39,13 +39,13 @@ struct Client {
 
 const WITH_CACHES: Client = Client {
     name: "paper-client",
-    question: "What does the read-only fast path save, and what does replication cost?",
+    question: "What does the read-only path save, and what does replication cost?",
     columns: PAPER_CLIENT,
     note: "As there, the client caches names, attributes and data, and every change is sent.",
 };
 const WITHOUT_CACHES: Client = Client {
     name: "paper",
-    question: "Without caches: what does the fast path save, and what does replication cost?",
+    question: "Without caches: what does the read-only path save, and what does replication cost?",
     columns: PAPER,
     note: "Its client cached names, attributes and data; this one sends every call.",
 };
@@ -75,7 +75,7 @@ pub(crate) struct Comparison {
     /// The same in the paper.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub paper_overhead_percent: BTreeMap<&'static str, Percents>,
-    /// The part of strict's total that r/o lookup saves.
+    /// The part of strict's total that r/o lookup saves. Scripts know it by this name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fast_path_saves_percent: Option<f64>,
     /// How to read the figures, the most important note first.
@@ -107,12 +107,12 @@ fn paper(client: &Client, table: [&Column; 3], cpus: usize, busy: bool) -> Optio
     let total = |percents: &Percents| percents.get(TOTAL).copied();
     let saved = 100.0 - percent(lookup.time(TOTAL)?, strict.time(TOTAL)?)?;
     let then_saved = 100.0 - percent(*then_lookup.last()?, *then_strict.last()?)?;
-    let fast_path = estimate([lookup, strict], TOTAL, table, busy)?;
+    let read_only = estimate([lookup, strict], TOTAL, table, busy)?;
     let in_strict = estimate([strict, alone], TOTAL, table, busy)?;
     let in_lookup = estimate([lookup, alone], TOTAL, table, busy)?;
     let counts = [kept_out("r/o lookup", lookup), kept_out("strict", strict)];
     let times = [
-        sentences::saving(fast_path, then_saved),
+        sentences::saving(read_only, then_saved),
         sentences::cost("replication in strict", in_strict, total(&theirs[0])),
         sentences::cost("replication with r/o lookup", in_lookup, total(&theirs[1])),
     ];
@@ -128,7 +128,7 @@ fn paper(client: &Client, table: [&Column; 3], cpus: usize, busy: bool) -> Optio
         name: client.name,
         question: client.question,
         answers: counts.into_iter().flatten().chain(times).collect(),
-        estimates: [("fast_path", fast_path), ("strict", in_strict), ("ro_lookup", in_lookup)]
+        estimates: [("fast_path", read_only), ("strict", in_strict), ("ro_lookup", in_lookup)]
             .into(),
         columns: client.columns,
         labels: ["strict", "r/o lookup", "BFS-nr"],
@@ -238,10 +238,11 @@ mod tests {
         assert_eq!(printed[0], [57.0, 82.0, 18.0, 18.0, 20.0, 26.0]);
         assert_eq!(printed[1], [34.0, 56.0, 6.0, 6.0, 19.0, 20.0]);
         let answers = [
-            "The fast path kept 35 of 50 operations out of the agreement in r/o lookup \
+            "The read-only path kept 35 of 50 operations out of the agreement in r/o lookup \
              (every round).",
-            "The fast path kept 10 of 50 operations out of the agreement in strict (every round).",
-            "The read-only fast path saves 48 % of the time of strict (45 to 50 %; \
+            "The read-only path kept 10 of 50 operations out of the agreement in strict \
+             (every round).",
+            "The read-only path saves 48 % of the time of strict (45 to 50 %; \
              paper: saves 5 %).",
             "The cost of replication in strict is +140 % (129 to 152 %; paper: 26 %).",
             "The cost of replication with r/o lookup is +25 % (19 to 31 %; paper: 20 %).",

@@ -64,9 +64,9 @@ pub(crate) struct Column {
     pub flushes: Option<BTreeMap<&'static str, f64>>,
     /// Median number of operations that the replicas executed for the mount.
     pub operations: Option<BTreeMap<&'static str, f64>>,
-    /// Those of them that were ordered. The others took the read-only fast path.
+    /// Those of them that were ordered. The others took the read-only path.
     pub ordered: Option<BTreeMap<&'static str, f64>>,
-    /// The operations of a whole run that took the read-only fast path.
+    /// The operations of a whole run that took the read-only path.
     pub unordered: Option<Summary>,
     /// Messages per operation.
     pub messages_per_operation: Option<BTreeMap<&'static str, f64>>,

@@ -12,7 +12,7 @@ pub(crate) fn kept_out(mode: &str, unordered: Summary, operations: f64, rounds: 
         _ => format!("{min} to {max}"),
     };
     format!(
-        "The fast path kept {median:.0} of {operations:.0} operations out of the agreement \
+        "The read-only path kept {median:.0} of {operations:.0} operations out of the agreement \
          in {mode} ({spread})."
     )
 }
@@ -25,9 +25,9 @@ pub(crate) fn saving(estimate: Estimate, paper: f64) -> String {
         if estimate.verdict == Verdict::Slower { ("costs", overhead) } else { ("saves", saved) };
     let spread = format!("{}; paper: saves {paper} %", spread(estimate, percent));
     match doubt(estimate) {
-        Some(doubt) => format!("The time that the fast path saves {doubt} ({spread})."),
+        Some(doubt) => format!("The time that the read-only path saves {doubt} ({spread})."),
         None => format!(
-            "The read-only fast path {verb} {} % of the time of strict ({spread}).",
+            "The read-only path {verb} {} % of the time of strict ({spread}).",
             percent(estimate.ratio)
         ),
     }

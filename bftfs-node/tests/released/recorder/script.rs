@@ -201,7 +201,7 @@ impl Script {
         outcome(self.batch(vec![request]))
     }
 
-    /// Sends a call by the fast path. `None` if there is no result.
+    /// Sends a read-only request. `None` if there is no result.
     pub(super) fn read(&mut self, who: Actor, call: &Bytes) -> Option<Outcome> {
         let request = format!("call {} {} 0 0 {}", who.client, who.session, named(call));
         let Answer::Read(result, ..) = self.step("read".to_owned(), vec![request])? else {
@@ -210,7 +210,7 @@ impl Script {
         Some(decode_outcome(&result.to_bytes()).unwrap())
     }
 
-    /// Orders an operation, after it was sent by the fast path if it may take that.
+    /// Orders an operation, after it was sent as a read-only request if it may be one.
     pub(super) fn call(&mut self, who: Actor, operation: Operation) -> Outcome {
         let is_read = operation.effect().allows_fast_read();
         let call = who.encode(operation);

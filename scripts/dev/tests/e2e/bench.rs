@@ -45,7 +45,7 @@ fn the_default_report_of_andrew_compares_like_with_like() {
     assert!(text.find("nr-actimeo-replicated") < text.find("nr-replicated"), "{text}");
     assert_eq!(text.matches("of them ordered").count(), 4, "{text}");
     assert_eq!(paper["paper_overhead_percent"]["strict-replicated"]["total"], 26.0);
-    assert!(text.trim_start().starts_with("What does the read-only fast path save"), "{text}");
+    assert!(text.trim_start().starts_with("What does the read-only path save"), "{text}");
     assert!(text.contains("a machine for each process"), "{text}");
 
     // With --json, the columns of earlier releases follow, and their table says what they are.
@@ -66,7 +66,7 @@ fn beside_a_page_andrew_prints_a_screen_and_a_half_and_leads_with_the_count() {
                    ro-lookup-nocache-actimeo-replicated,nr-actimeo-replicated";
     let (report, text) = andrew(&["--runs=3", columns, &html]).expect("it works");
     let lines: Vec<_> = text.trim().lines().collect();
-    assert!(lines.len() <= 36 && lines[1].starts_with("The fast path kept"), "{text}");
+    assert!(lines.len() <= 36 && lines[1].starts_with("The read-only path kept"), "{text}");
     let page = fs::read_to_string(page).expect("a page");
     assert!(page.contains("of them ordered") && page.contains(lines[1]), "{page}");
     let busy = report["contention"]["busy"].as_bool().expect("it was measured");
