@@ -13,6 +13,7 @@ use crate::columns::{self, Chosen, USUAL};
 use crate::links::Links;
 use crate::{machine, output};
 
+pub(crate) mod chart;
 mod comparison;
 mod contention;
 mod estimate;

@@ -67,6 +67,8 @@ struct Cli {
 enum Command {
     /// The modified Andrew benchmark: mkdir, copy, stat, read, make
     Andrew(andrew::Options),
+    /// Print the first chart of an Andrew report as SVG: strict, r/o lookup and BFS-nr
+    Chart(andrew::chart::Options),
     #[cfg(feature = "full")]
     #[command(flatten)]
     Other(others::Other),
@@ -100,6 +102,7 @@ fn run(command: Command) -> Result<()> {
     }
     match command {
         Command::Andrew(options) => andrew::run(&options),
+        Command::Chart(options) => andrew::chart::run(&options),
         #[cfg(feature = "full")]
         Command::Other(other) => others::run(other),
         Command::Passthrough(options) => passthrough::run(&options),

@@ -17,8 +17,10 @@ pub(crate) const PAPER: [&str; 3] =
 /// The same with the paper's client, which caches as NFS does.
 pub(crate) const PAPER_CLIENT: [&str; 3] =
     ["strict-actimeo-replicated", "ro-lookup-nocache-actimeo-replicated", "nr-actimeo-replicated"];
+/// Their titles.
+pub(crate) const LABELS: [&str; 3] = ["strict", "r/o lookup", "BFS-nr"];
 /// Their seconds in the paper, per phase and in total (Castro and Liskov, OSDI '99, table 2).
-const PAPER_SECONDS: [[f64; 6]; 3] = [
+pub(crate) const PAPER_SECONDS: [[f64; 6]; 3] = [
     [0.55, 9.24, 7.24, 8.77, 38.68, 64.48],
     [0.47, 7.91, 6.45, 7.87, 38.38, 61.07],
     [0.35, 5.08, 6.11, 7.41, 32.12, 51.07],
@@ -131,7 +133,7 @@ fn paper(client: &Client, table: [&Column; 3], cpus: usize, busy: bool) -> Optio
         estimates: [("fast_path", read_only), ("strict", in_strict), ("ro_lookup", in_lookup)]
             .into(),
         columns: client.columns,
-        labels: ["strict", "r/o lookup", "BFS-nr"],
+        labels: LABELS,
         baseline: client.columns[2],
         overhead_percent: client.columns.into_iter().zip(ours).collect(),
         paper_overhead_percent: client.columns.into_iter().zip(theirs).collect(),
@@ -192,7 +194,8 @@ fn overheads(column: &Column, base: &Column) -> Percents {
     rows().chain([DURABLE]).filter_map(of).collect()
 }
 
-fn overhead(seconds: f64, base: f64) -> Option<f64> {
+/// Returns how many percent `seconds` exceed `base`.
+pub(crate) fn overhead(seconds: f64, base: f64) -> Option<f64> {
     Some(percent(seconds, base)? - 100.0)
 }
 

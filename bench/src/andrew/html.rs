@@ -1,10 +1,11 @@
-//! The report as a self-contained HTML page: tables, a chart and the settings.
+//! The report as a self-contained HTML page: charts, tables and the settings.
 
 use anyhow::{Result, anyhow};
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 use plotters::prelude::*;
 use serde_json::Value;
 
+use super::chart::{READ_ONLY_IN_STRICT, draw};
 use super::report::{Report, rows};
 use super::table::{self, Detail, Sheet};
 
@@ -28,6 +29,7 @@ const STYLE: &str = "body{font:16px/1.5 system-ui,sans-serif;margin:2rem auto;ma
 /// If the chart cannot be drawn.
 pub(crate) fn render(reports: &[Report]) -> Result<String> {
     let sections = reports.iter().map(section).collect::<Result<Vec<_>>>()?;
+    let opening = draw(&serde_json::to_value(reports.first())?);
     let page = html! {
         (DOCTYPE)
         html lang="en" {
@@ -39,6 +41,10 @@ pub(crate) fn render(reports: &[Report]) -> Result<String> {
             }
             body {
                 h1 { "Andrew benchmark" }
+                @if let Some(chart) = opening {
+                    (chart)
+                    p { (READ_ONLY_IN_STRICT) }
+                }
                 p {
                     "Median seconds to make directories, and to copy, stat, read and compile a "
                     "source tree. Lower is better. BFS-nr is the same server without replication."

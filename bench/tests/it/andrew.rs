@@ -146,6 +146,11 @@ fn a_peer_that_cannot_be_installed_is_reported_and_the_others_are_measured() {
     assert!(table.contains("Against BFS-nr") && table.contains("Against everything"), "{table}");
     assert!(table.contains("ext4: cache kernel, durability local disk"), "{table}");
     assert!(fs::read_to_string(html).expect("a page").contains("not measured: sshfs"));
+
+    let mut chart = Command::new(env!("CARGO_BIN_EXE_bftfs-bench"));
+    let output = chart.arg("chart").arg(bench.path("report.json")).output().expect("it runs");
+    let message = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && message.contains("no single report"), "{message}");
 }
 
 #[test]

@@ -69,6 +69,8 @@ fn beside_a_page_andrew_prints_a_screen_and_a_half_and_leads_with_the_count() {
     assert!(lines.len() <= 36 && lines[1].starts_with("The read-only path kept"), "{text}");
     let page = fs::read_to_string(page).expect("a page");
     assert!(page.contains("of them ordered") && page.contains(lines[1]), "{page}");
+    let (opening, _) = page.split_once("<h2>").expect("a section");
+    assert!(opening.contains("64.5 s (+26 %)") && opening.contains("Even in strict"), "{opening}");
     let busy = report["contention"]["busy"].as_bool().expect("it was measured");
     for shown in [&text, &page] {
         assert_eq!(shown.matches("machine was busy").count(), if busy { 7 } else { 0 }, "{shown}");
