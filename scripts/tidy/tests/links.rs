@@ -4,6 +4,8 @@ use std::path::{Component, Path, PathBuf};
 
 use crate::source::{Text, root};
 
+const INDEX: &str = "docs/README.md";
+
 /// The links that lead nowhere.
 pub(crate) fn broken(files: &[Text]) -> Vec<String> {
     let mut violations = Vec::new();
@@ -16,6 +18,15 @@ pub(crate) fn broken(files: &[Text]) -> Vec<String> {
         }
     }
     violations
+}
+
+/// The pages of the manual that its index lacks.
+pub(crate) fn unlisted(files: &[Text]) -> Vec<String> {
+    let index = files.iter().find(|file| file.path == INDEX).expect("the index is tracked");
+    let pages = files.iter().filter_map(|file| file.path.strip_prefix("docs/"));
+    let pages = pages.filter(|it| it.ends_with(".md") && !it.contains('/') && *it != "README.md");
+    let missing = pages.filter(|page| !index.text.contains(&format!("]({page})")));
+    missing.map(|page| format!("{INDEX}: add {page}")).collect()
 }
 
 /// The lines outside of code blocks, with their indexes.
@@ -67,4 +78,11 @@ fn a_missing_page_and_a_missing_heading_are_found() {
     ];
     let expected = ["docs/b.md:1: ../a.md#code does not exist", "docs/b.md:2: a.md does not exist"];
     assert_eq!(broken(&files), expected);
+}
+
+#[test]
+fn a_page_that_the_index_lacks_is_found() {
+    let file = |path: &str| Text { path: path.to_owned(), text: "[x](a.md)".to_owned() };
+    let files = [INDEX, "docs/a.md", "docs/b.md", "docs/decisions/c.md"].map(file);
+    assert_eq!(unlisted(&files), ["docs/README.md: add b.md"]);
 }

@@ -51,6 +51,11 @@ fn links_lead_to_what_exists() {
 }
 
 #[test]
+fn the_index_lists_every_page() {
+    report(&links::unlisted(&tracked()));
+}
+
+#[test]
 fn the_page_of_limits_has_the_values_of_the_code() {
     report(&limits::violations(&tracked()));
 }
