@@ -197,10 +197,16 @@ fn no_name_is_taken_to_have_a_receipt_that_it_lacks() {
         fails 'a new name' first reused
         gets reused 'big deep late quiet'
         mkdir -p lapsed/$day/quiet; fails exists admin receipt day t --each --latest 1 --out lapsed
+        admin receipt day t --each --latest 1 --out unsigned; rmdir unsigned/.changed/$day/done
+        ssh-keygen -q -t ed25519 -N '' -f key
+        signed() { admin receipt $1 t --each --latest 1 --out unsigned --sign key --signer east; }
+        fails 'not signed by east' signed day
         admin snapshot schedule next --every 1y --keep 1y
         until later=$(admin snapshot list | grep -o 'next-[^ ]*Z'); do sleep 0.1; done
-        admin receipt first t --each --out lapsed; admin snapshot remove $day
+        for out in lapsed unsigned; do admin receipt first t --each --out $out; done
+        admin snapshot remove $day
         admin receipt next t --each --latest 1 --out lapsed; [[ $(ls lapsed/$later) == quiet ]]
+        signed next; ls unsigned/$later/quiet/east.sig
         "#,
     );
 }
@@ -230,6 +236,27 @@ fn a_diff_lists_what_was_added_removed_and_changed() {
 }
 
 mod long {
+    #[test]
+    fn a_snapshot_without_a_list_loses_no_change_and_a_brief_schedule_gives_up() {
+        super::on_a_mount(
+            r#"
+            mkdir -p m/{gap,big}/x; echo 1 >m/gap/x/f; truncate -s 4E m/big/x/huge; sync m
+            admin snapshot schedule day --every 1min --keep 2min; days=()
+            next_day() {
+                until day=$(admin snapshot list | grep -o 'day-[^ ]*Z' | tail -1) &&
+                    [[ ${days[*]} != *$day ]]; do sleep 1; done
+                days+=($day)
+            }
+            each() { admin receipt day $1 --each --latest 3 --out $1; }
+            next_day; each gap; fails ./huge each big
+            echo 2 >>m/gap/x/f; sync m
+            next_day; mkdir -p gap/.changed/$day/in-the-way; fails $day each gap
+            fails ./huge each big; each big
+            next_day; fails ${days[1]} each gap; ls gap/$day/x/statement
+            "#,
+        );
+    }
+
     /// A day takes a minute, since the names of snapshots tell no more.
     #[test]
     fn daily_receipts_follow_what_the_day_added() {

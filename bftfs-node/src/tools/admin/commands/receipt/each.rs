@@ -73,7 +73,11 @@ impl Each<'_> {
             return Ok(());
         }
         // What the tree itself rules out is given up when the snapshot leaves the latest ones.
-        let mut is_done = age.zip(receipt.latest).is_none_or(|(age, it)| age + 1 >= it.into());
+        // That is sooner if the schedule keeps fewer, or its list would be handed on for good.
+        let own = self.history.schedules.iter().find(|it| it.name == receipt.snapshot);
+        let kept = own.map_or(u64::MAX, |it| it.keep_secs / it.every_secs);
+        let tries = receipt.latest.map(|it| kept.min(it.into()));
+        let mut is_done = age.zip(tries).is_none_or(|(age, it)| age as u64 + 1 >= it);
         let mut failed = 0;
         for name in names {
             let path = Names([&receipt.path.0[..], &[Bytes::copy_from_slice(name)]].concat());
@@ -103,7 +107,11 @@ impl Each<'_> {
             let is_kept = self.history.snapshots.iter().any(|it| snapshot == *it.name);
             if !is_kept && !list.join("done").exists() && list.join("names").exists() {
                 let (text, out) = (fs::read(list.join("names"))?, out.join(snapshot));
-                let lacks = |it: &&[u8]| !out.join(OsStr::from_bytes(it)).join(STATEMENT).exists();
+                let lacks = |it: &&[u8]| {
+                    let path = [&self.receipt.path.0[..], &[Bytes::copy_from_slice(it)]].concat();
+                    let out = out.join(OsStr::from_bytes(it));
+                    self.receipt.check_earlier(&Names(path), &out).is_err()
+                };
                 owed.extend(text.split(|&byte| byte == 0).skip(1).filter(lacks).map(Vec::from));
                 lists.push(list);
             }
@@ -121,7 +129,12 @@ impl Each<'_> {
             list.join("done").exists()
                 && fs::read(list.join("names")).is_ok_and(|text| text.starts_with(&head))
         };
-        let old = self.receipt.scheduled(self.history).nth(age + 1);
+        // What is new in a snapshot that got no list would have no receipts once that expires.
+        let has_list = |it: &&SnapshotInfo| {
+            self.list(CHANGED, it).join("names").exists()
+                || self.receipt.out.join(&it.name).join(STATEMENT).is_file()
+        };
+        let old = self.receipt.scheduled(self.history).skip(age + 1).find(has_list);
         let Some(old) = old.or_else(|| self.history.snapshots.iter().find(has_all)) else {
             // Such a schedule has a second snapshot only for a part of the day.
             let mut own =
