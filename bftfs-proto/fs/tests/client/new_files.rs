@@ -219,6 +219,11 @@ fn the_root_of_a_confined_client_may_be_retained() {
     let file = rig.create(0, ROOT, "log");
     put(&mut rig, file, &[(0, "first")]);
     assert_eq!(rig.call(0, write(file, 0, "again")), Err(Errno::EPERM));
+
+    let record = RegisteredClient { rule: Some(Rule::default()), ..RegisteredClient::default() };
+    assert_eq!(rig.administer(Operation::SetClient { client: ClientId(1), record }), DONE);
+    rig.create(0, ROOT, "in the wider root");
+    assert_eq!(rig.call(0, write(file, 0, "again")), Err(Errno::EPERM));
 }
 
 /// git records what fstat gives before the close, and later takes other times for a change.

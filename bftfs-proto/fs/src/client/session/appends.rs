@@ -80,7 +80,12 @@ impl Step<'_> {
             && !self.behind.owns(ino)
             && (ino == ROOT || !self.session.files.unretained.contains(&ino))
         {
-            self.session.files.unretained.remove(&ino);
+            if ino == ROOT && !self.session.files.unretained.remove(&ino) {
+                // The answer may be about another directory than the one that has these files.
+                for file in self.session.files.open.values_mut() {
+                    file.made_in.take_if(|it| *it == ROOT);
+                }
+            }
             let question = call_of(&call.credentials, Operation::RetainedTop { ino });
             self.ask(Pending::Retention(ino), question, How::Read);
         }
