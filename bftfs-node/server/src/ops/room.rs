@@ -16,7 +16,7 @@ const DISK: &str = "less than a tenth of the disk here is left: enlarge it, or m
 const COPY: &str = "the disk here is running out of room for a second copy of the files, without \
                     which snapshots end all delegations: enlarge it";
 const PACKS: &str = "this replica nears the limit of 400,000 local packs, at which it stops: raise \
-                     `--pack-size`, or use cold packs";
+                     `--pack-size`, or if that is 256M already, use cold packs";
 
 /// The packs on a replica's own disk.
 #[derive(Clone, Copy, Debug)]
