@@ -17,6 +17,7 @@ use bftfs_proto::config::REPLICAS_MAX;
 use bftfs_proto::types::{ClientId, Principal, ReplicaId};
 use ed25519_dalek::SigningKey;
 use ed25519_dalek::pkcs8::DecodePrivateKey as _;
+use rustix::fs::fgetxattr;
 use rustix::process::{getegid, getgroups};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
@@ -37,6 +38,8 @@ const ED25519_SPKI_PREFIX: [u8; 12] =
 const LAX_MODE: u32 = 0o077;
 /// The one of them that lets the group read.
 const GROUP_READS: u32 = 0o040;
+/// The extended attribute of a file that has an access control list (acl(5)).
+const ACL: &str = "system.posix_acl_access";
 /// From 1970 to the end of 9999, which means no expiry (RFC 5280 section 4.1.2.5).
 const ALWAYS: Validity = Validity { from: 0, to: 253_402_300_799 };
 /// A certificate should be renewed when it has fewer days left.
@@ -57,7 +60,8 @@ pub enum IdentityError {
     /// Others have access to the private key.
     #[error(
         "others have access to the private key {path} (mode {mode:03o}): run `chmod 600 {path}`. \
-         Its group may read it only if root owns it, and this process is in that group",
+         Its group may read it only if root owns it, it has no ACL, and this process is in that \
+         group",
         path = path.display()
     )]
     Mode {
@@ -477,6 +481,8 @@ fn load_key(path: &Path) -> Result<(PrivatePkcs8KeyDer<'static>, [u8; 32]), Iden
     let mut groups = getgroups().unwrap_or_default().into_iter().chain([getegid()]);
     // Kubernetes gives a Secret to a user other than root in this way.
     let is_granted = found.uid() == 0 && groups.any(|group| group.as_raw() == found.gid());
+    // With an ACL, the bits of the group also stand for the users whom that names.
+    let is_granted = is_granted && fgetxattr(&file, ACL, &mut [0_u8; 0]).is_err();
     let (mode, allowed) = (found.mode() & 0o777, if is_granted { GROUP_READS } else { 0 });
     if mode & LAX_MODE & !allowed != 0 {
         return Err(IdentityError::Mode { path: path.into(), mode });

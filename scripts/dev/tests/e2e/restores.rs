@@ -276,6 +276,16 @@ fn an_owner_prepares_each_restore_once_with_or_without_keys() -> Result<()> {
 }
 
 #[test]
+fn a_key_that_an_acl_lets_another_user_read_is_refused() -> Result<()> {
+    run(r"
+        certs ca init --replicas 1; r=ca/replica-0
+        chmod 640 $r/replica.key; node $r format; rm -r $r/data*
+        setfacl -m u:902:r $r/replica.key
+        fails 'others have access to the private key' node $r format
+    ")
+}
+
+#[test]
 fn root_writes_nothing_through_the_links_of_a_replicas_user() -> Result<()> {
     run(LINKS)
 }
