@@ -39,7 +39,9 @@ impl ClusterFile {
                 }
             }
             None if let Ok(Entry { client: [entry] }) = toml::from_str(&kept) => {
-                let (id, name, admin) = (ClientId(entry.id), entry.name, entry.admin);
+                // The entry may be from a cluster of one owner, and must not add a founder.
+                let admin = entry.admin && !self.is_joint();
+                let (id, name) = (ClientId(entry.id), entry.name);
                 let is_valid = id.as_replica().is_none() && is_client_name(&name);
                 if entry.key == hex(&key) && is_valid && !is_founder(id) {
                     self.clients.insert(id, ClientMember { name, key, admin });

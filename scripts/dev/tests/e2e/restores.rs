@@ -286,6 +286,19 @@ fn a_key_that_an_acl_lets_another_user_read_is_refused() -> Result<()> {
 }
 
 #[test]
+fn an_entry_from_a_cluster_of_one_owner_adds_no_founder() -> Result<()> {
+    let script = r"
+        certs carol request carol; agree east north revoke west
+        agree east north add carol --certificate carol/client.crt --admin
+        admin east set carol --out carol/cluster.toml; admin carol list
+        cp east/cluster.toml carol; echo 'admin = true' >>carol/client.entry
+        mkdir out; admin carol set carol --out out/cluster.toml
+        diff <(certs out show | grep ^fingerprint) <(certs east show | grep ^fingerprint)
+    ";
+    run(&format!("{BACKED_UP}{script}"))
+}
+
+#[test]
 fn root_writes_nothing_through_the_links_of_a_replicas_user() -> Result<()> {
     run(LINKS)
 }
