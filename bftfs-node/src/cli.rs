@@ -410,7 +410,7 @@ fn execute(command: Command) -> anyhow::Result<ExitCode> {
         }
         Command::Run { which, options } => {
             let (paths, id) = which.split()?;
-            former_data::finish_restore(&paths.cluster, &paths.data);
+            former_data::finish_restore(&paths, id);
             bftfs_node_server::run(&paths, id, options)?;
         }
         Command::Inspect(look) => inspect(&look)?,

@@ -46,7 +46,7 @@ pub(crate) fn move_aside(dir: &Path, names: &[String], to: &str) -> Result<(), C
     let free = places.find(|place| !place.exists()).expect("there are many numbers");
     names.iter().try_for_each(|name| {
         make_dir(&free)?;
-        fs::rename(dir.join(name), free.join(name)).map_err(failed("move", &dir.join(name)))
+        nofollow::move_into(dir, name, &free).map_err(failed("move", &dir.join(name)))
     })
 }
 

@@ -23,13 +23,15 @@ fn begin(dir: &Path, former: &ClusterFile, keys: NewKeys) -> Result<(), CertsErr
         former.clients.values().any(|it| it.admin && Subject::Client(it.name.clone()).dir() == name)
     };
     let is_key = |name: &str| {
-        matches!(name.split_once('.'), Some(("ca" | "replica" | "client", _) | (_, "member")))
-            || Subject::of_dir(name).is_some()
+        // In a joint cluster, a `ca.crt` is that of a bucket.
+        let is_owners = matches!(name, "ca.crt" | "ca.key") || Subject::of_dir(name).is_some();
+        matches!(name.split_once('.'), Some(("replica" | "client", "crt" | "key") | (_, "member")))
+            || is_owners && !former.is_joint()
     };
     let mut names = files::names(dir)?;
     names.retain(|name| is_administrator(name) || keys == NewKeys::All && is_key(name));
     // That of another time may prove other backups.
-    let is_other = ClusterFile::load(&path).is_ok_and(|it| it.id != former.id);
+    let is_other = ClusterFile::load(&path).is_ok_and(|it| it.to_toml() != former.to_toml());
     names.extend(is_other.then(|| "cluster.toml".into()));
     files::move_aside(dir, &names, "former-keys")?;
     let [saved, marked] = copies(dir, former, &text, keys);

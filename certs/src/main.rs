@@ -325,9 +325,9 @@ fn new_id(dir: &Path, level: Option<u32>) -> anyhow::Result<()> {
         file.context("the cluster keeps its id")?;
         "\nWithout a backup: move the data away, and run bftfs-node format [--import ARCHIVE]"
     };
-    let option = format!(" --signed-by {}", former_cluster_path(dir, &before.id).display());
-    restore_command::print_steps(dir, NewKeys::None)?;
-    println!("That believes the file just replaced, as{option} would.");
+    let former = former_cluster_path(dir, &before.id).display().to_string();
+    restore_command::print_steps(dir, NewKeys::None, &format!(" --signed-by {former}"))?;
+    println!("its former cluster file is kept as {former}");
     println!("For a backup of an earlier id, name the cluster file of that time{more}");
     Ok(())
 }

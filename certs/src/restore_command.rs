@@ -61,6 +61,12 @@ impl PrepareRestore {
                  --cluster. To begin again, remove {copy}"
             );
         }
+        if let Some(Restoring { former, .. }) = &begun {
+            println!(
+                "This goes on with a restore that has begun. If a replica has run since then,"
+            );
+            println!("remove {} and repeat this command.", former.path.display());
+        }
         let (kind, is_prepared) =
             begun.as_ref().map_or((NewKeys::None, false), |it| (it.keys, it.is_prepared));
         let former = begun.map(|it| it.former).or(given);
@@ -68,7 +74,7 @@ impl PrepareRestore {
         let former = former.map_err(|why| anyhow::anyhow!("{why}. To restore {LOST}"))?;
         let keys = match (self.new_keys, self.new_administrators) {
             (true, _) => NewKeys::All,
-            (_, true) => NewKeys::Administrators,
+            (_, true) if kind != NewKeys::All => NewKeys::Administrators,
             _ => kind,
         };
         if let (Some(name), Some(mut place), true) =
@@ -90,7 +96,6 @@ impl PrepareRestore {
             lost_keys::found(dir, &former, &self.members, *days)?;
         } else if is_prepared && keys == kind {
             println!("This restore was prepared before, so nothing has changed.");
-            println!("If a replica has run under this id since, use `bftfs-certs new-id` instead");
         } else if keys != NewKeys::None {
             ensure!(!is_founding, "this machine has new keys: name the new member files of all");
             lost_keys::rekey(dir, &former, keys, *days)?;
@@ -99,7 +104,7 @@ impl PrepareRestore {
         } else {
             renew_id(dir)?;
         }
-        print_steps(dir, keys)?;
+        print_steps(dir, keys, "")?;
         if keys == NewKeys::None {
             let or = if former.is_joint() { "" } else { ", or only with --new-administrators" };
             println!("If keys are lost, first repeat this command with --new-keys{or}");
@@ -108,8 +113,8 @@ impl PrepareRestore {
     }
 }
 
-/// Says what follows a new id.
-pub(crate) fn print_steps(dir: &Path, keys: NewKeys) -> anyhow::Result<()> {
+/// Says what follows a new id. `option` is for `bftfs-node restore`.
+pub(crate) fn print_steps(dir: &Path, keys: NewKeys, option: &str) -> anyhow::Result<()> {
     let file = ClusterFile::load(&cluster_path(dir))?;
     let (own, copy) = (dir.display(), dir.join(restoring::FILE).display().to_string());
     println!("cluster {:?} has the new id {}", file.name, file.id);
@@ -122,7 +127,7 @@ pub(crate) fn print_steps(dir: &Path, keys: NewKeys) -> anyhow::Result<()> {
         println!("Copy {own}/cluster.toml and {copy} to /etc/bftfs of each replica.");
     }
     println!("Unmount everywhere. Then stop each replica, and restore the same backup there:");
-    println!("  bftfs-node restore --from BACKUPS");
+    println!("  bftfs-node restore --from BACKUPS{option}");
     println!("BACKUPS is their directory or, if encrypted or in a bucket, their file of settings");
     Ok(())
 }

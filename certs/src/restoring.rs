@@ -65,14 +65,6 @@ impl Restoring {
     }
 }
 
-/// Notes that the cluster of this file runs, so that the next restore gets another id.
-pub fn finish(cluster: &Path) {
-    if matches!(Restoring::load(cluster), Ok(Some(Restoring { is_prepared: true, .. }))) {
-        // If it stays, `restore` refuses the backups of this id, and advises `new-id`.
-        let _ = files::remove(&cluster.with_file_name(FILE));
-    }
-}
-
 /// The two copies of a cluster file that is about to be replaced.
 pub(crate) fn copies(dir: &Path, file: &ClusterFile, text: &str, keys: NewKeys) -> [Planned; 2] {
     let marked = (dir.join(FILE), format!("{}{text}", keys.heading()), PUBLIC);

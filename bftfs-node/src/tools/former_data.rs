@@ -5,13 +5,12 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
 use bftfs_certs::restoring;
-use bftfs_net::ClusterFile;
+use bftfs_node_server::startup::{Member, Paths};
 use bftfs_proto::Digest;
+use bftfs_proto::types::ReplicaId;
 use bftfs_store::disk::IdentityFile;
 use bftfs_store::{DataError, Owner, system};
-
-/// Begins the name of a directory with the data from before a restore.
-const PREFIX: &str = "before-restore-";
+use tracing::warn;
 
 /// The id of the cluster whose data this is.
 pub(super) fn cluster_of(data: &Path) -> Option<Digest> {
@@ -21,21 +20,43 @@ pub(super) fn cluster_of(data: &Path) -> Option<Digest> {
     }
 }
 
-/// Ends the restore of a replica that is about to run.
-pub(crate) fn finish_restore(cluster: &Path, data: &Path) {
-    if ClusterFile::load(cluster).is_ok_and(|file| Some(file.id) == cluster_of(data)) {
-        restoring::finish(cluster);
+/// Ends the restore of a replica that is about to run, whether it was done or given up.
+pub(crate) fn finish_restore(paths: &Paths, me: ReplicaId) {
+    let is_own = |member: Member| Some(member.file.id) == cluster_of(&paths.data);
+    if paths.cluster.with_file_name(restoring::FILE).exists()
+        && Member::load(paths, me).is_ok_and(is_own)
+    {
+        unmark(&paths.cluster);
     }
+}
+
+/// Notes that the cluster of this file runs, so that the next restore begins anew.
+pub(super) fn unmark(cluster: &Path) {
+    let mark = cluster.with_file_name(restoring::FILE);
+    if mark.exists()
+        && let Err(why) = fs::remove_file(&mark)
+    {
+        warn!("remove {}, or the next restore takes it for its own: {why}", mark.display());
+    }
+}
+
+/// Whether a replica has made this. Its operator may keep backups, keys or cold packs beside it.
+fn is_data(name: &str) -> bool {
+    let (stem, extension) = name.split_once('.').unwrap_or((name, ""));
+    matches!(stem, "identity" | "kept" | "journal" | "store" | "evidence" | "catalogs")
+        || matches!(stem, "parting" | "promises-ended" | "restored")
+        || stem.starts_with("backup-key-")
+        || extension == "sock"
 }
 
 /// Moves the data of another cluster than `new` one level down, since `data` may be a mount point.
 pub(super) fn set_aside(data: &Path, new: Digest) -> Result<()> {
     let Some(old) = cluster_of(data).filter(|old| *old != new) else { return Ok(()) };
-    let (disk, aside) = (system::disk(data), data.join(format!("{PREFIX}{old:?}")));
+    let (disk, aside) = (system::disk(data), data.join(format!("before-restore-{old:?}")));
     let _lock = disk.lock().context("stop the replica, and repeat this command")?;
     let mut names =
         fs::read_dir(data)?.map(|it| Ok(it?.file_name())).collect::<Result<Vec<_>>>()?;
-    names.retain(|name| name != "lost+found" && !name.to_string_lossy().starts_with(PREFIX));
+    names.retain(|name| name.to_str().is_some_and(is_data));
     // Until that has moved, a repeated command goes on here.
     names.sort_by_key(|name| name == "identity");
     let failed = || format!("cannot move the former data to {}", aside.display());

@@ -276,6 +276,56 @@ fn an_owner_prepares_each_restore_once_with_or_without_keys() -> Result<()> {
 }
 
 #[test]
+fn a_restore_that_was_given_up_lends_no_keys_to_the_next_one() -> Result<()> {
+    run(r"
+        for it in 1 2 3 4; do certs m$it member m$it --address 127.0.0.1:$((PORT + it - 1)); done
+        certs m1 found --name test */*.member; new_disk m1; node m1 format
+        keys() { certs m1 prepare-restore --new-keys --founder m1 --address 127.0.0.1:$PORT; }
+        echo bucket | tee m1/ca.{crt,pem} >m1/replica.env; keys; ls m1/ca.{crt,pem} m1/replica.env
+        # A service that is restarted meanwhile ends nothing.
+        node m1 run && exit 1
+        [[ $(keys) == *'remove m1/restoring.toml'* ]]
+
+        mv m1/former-keys-1/* m1; cp m1/replica.key stolen; start m1
+        until [[ -S m1/data/status.sock ]]; do kill -0 $!; sleep 0.1; done; stop
+        keys; fails differ cmp stolen m1/replica.key
+    ")
+}
+
+#[test]
+fn a_restore_leaves_the_operators_files_in_the_data_directory() -> Result<()> {
+    run(r"
+        certs ca init --replicas 1 --port $PORT
+        r=ca/replica-0; new_disk $r; node $r format; start $r
+        admin ca/client-admin list; back_up $r; stop
+        mv backups $r/data; install -d $r/data/cold; chown -R 900 $r/data/{backups,cold}
+        certs ca prepare-restore; cp ca/restoring.toml $r
+        node $r restore --from $r/data/backups --cold $PWD/$r/data/cold
+        ls $r/data/{backups/packs,cold,before-restore-*/identity}
+    ")
+}
+
+#[test]
+fn new_keys_keep_a_newer_cluster_file_and_are_not_taken_back() -> Result<()> {
+    run(r"
+        certs ca init --replicas 1; cp ca/cluster.toml copy.toml; certs ca client --yes later
+        certs ca prepare-restore --new-keys --cluster copy.toml; cp ca/cluster.toml prepared.toml
+        grep later ca/former-keys-1/cluster.toml
+        certs ca prepare-restore --new-administrators; cmp prepared.toml ca/cluster.toml
+    ")
+}
+
+#[test]
+fn new_id_names_the_former_file_as_its_releases_did() -> Result<()> {
+    run(r#"
+        certs ca init --replicas 1; certs ca new-id >said
+        for words in 'its former cluster file is kept as' '.*--from BACKUPS --signed-by'; do
+            [[ -f $(sed -n "s/^$words //p" said) ]]
+        done
+    "#)
+}
+
+#[test]
 fn a_key_that_an_acl_lets_another_user_read_is_refused() -> Result<()> {
     run(r"
         certs ca init --replicas 1; r=ca/replica-0
