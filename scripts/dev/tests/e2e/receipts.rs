@@ -137,7 +137,7 @@ fn each_name_gets_a_receipt_whatever_the_others_are() {
         odd=($'a\n\xff"' $(printf %0255d 0) statement names done .changed .unfinished-receipt-a)
         for name in "${odd[@]}"; do mkdir -p "m/t/$name"; echo 1 >"m/t/$name/statement"; done
         echo 2 >m/t/file; ln -s /etc m/t/link; truncate -s 4E m/t/huge
-        sync m/t; admin snapshot schedule day --every 1y --keep 1y
+        sync m/t; admin snapshot schedule day --every 1y --keep 2y
         until day=$(admin snapshot list | grep -o 'day-[^ ]*Z'); do sleep 0.1; done
         each() { admin receipt day "$@" --each --sign key --signer east --metrics m.prom; }
         time_of() { grep -F "{path=\"$1\",signer=\"east\"} " m.prom | cut -d' ' -f2; }
