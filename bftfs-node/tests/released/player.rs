@@ -12,7 +12,8 @@
 //!   call CLIENT SESSION 0 0 NAME BYTES
 //! restore LEVEL                             what an import and a restore make of a copy
 //! adopt BACKUP LOST...                      go on from a backup, or with zeros from an archive,
-//!                                           in which the blocks with these indexes are lost
+//!                                           in which the blocks with these indexes are lost.
+//!                                           Extended attributes are counted after the blocks
 //! repeat TIME ROUNDS                        batches that repeat these calls of one session,
 //!                                           with the round in place of `#####`
 //! lease CLIENT SESSION                      the session caches what it reads from now on
@@ -23,7 +24,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use bftfs_fs::salvage::{CONTENTS, mark_lost};
+use bftfs_fs::salvage::{ATTRIBUTES, CONTENTS, mark_lost};
 use bftfs_fs::{FileSystem, LockNudge, decode_outcome, nudged_delegation, nudged_owner};
 use bftfs_host::HostedService as _;
 use bftfs_proto::auth::{MacKey, Signer};
@@ -181,7 +182,8 @@ impl Player {
     fn adopt(&mut self, members: Digest, lost: &[u64]) {
         let (mut tree, mut sessions) = (self.replica.tree().clone(), Tree::new());
         let time = self.replica.time();
-        let keys: Vec<_> = tree.prefix(CONTENTS[0]).map(|(key, _)| key.to_vec()).collect();
+        let values = tree.prefix(CONTENTS[0]).chain(tree.prefix(ATTRIBUTES[0]));
+        let keys: Vec<_> = values.map(|(key, _)| key.to_vec()).collect();
         for index in lost {
             mark_lost(&mut tree, &keys[usize::try_from(*index).unwrap()], time);
         }

@@ -2,12 +2,14 @@
 
 mod administration;
 mod authors;
+mod closings;
 mod custody;
 mod delegations;
 mod files;
 mod grants;
 mod history;
 mod level4;
+mod level5;
 mod levels;
 mod lost;
 mod random;
@@ -130,7 +132,7 @@ fn stream() -> String {
     script.first_scene("administrators raise the level", (LEVEL_1, 1), levels::raise);
     scenes_of_level_3(&mut script);
     scenes_of_level_4(&mut script);
-    script.first_scene("closing and expiry", (id(), 1), retention::closing);
+    scenes_of_level_5(&mut script);
     assert!(script.surprises.is_empty(), "scenes miss their rules: {:#?}", script.surprises);
     script.text
 }
@@ -183,6 +185,20 @@ fn scenes_of_level_4(script: &mut Script) {
     script.first_scene("level 3 rises to 4", (of_level_3.0, 2), level4::rise);
     script.first_scene("times in logs", of_level_3, level4::times);
     script.first_scene("the grant of a large tree", of_level_3, level4::large_grant);
+}
+
+fn scenes_of_level_5(script: &mut Script) {
+    let (new, of_level_4) = ((id(), 1), (cluster_id(LEVEL_1.0, 4), 1));
+    script.first_scene("closings end graces", new, closings::graces);
+    script.first_scene("closings wait for approvals", (id(), 2), closings::requests);
+    script.first_scene("expired files", new, closings::expiry);
+    script.first_scene("revocations", new, level5::revocations);
+    script.first_scene("level 4 rises to 5", of_level_4, level5::rise);
+    script.first_scene("administrators raise level 4 to 5", of_level_4, level5::raise);
+    script.first_scene("long paths", of_level_4, level5::long_paths);
+    script.first_scene("statfs shows balances", of_level_4, level5::balances);
+    script.first_scene("snapshots count their runs", of_level_4, level5::counted_runs);
+    script.first_scene("lost attributes", of_level_4, level5::lost_attributes);
 }
 
 fn cluster_file() -> String {

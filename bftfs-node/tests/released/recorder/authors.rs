@@ -12,7 +12,7 @@ use super::script::{
 };
 use super::terms::{erase, moved, tmpfile, with_options, written};
 
-fn authors(ino: Ino, snapshot: Option<u64>, skip: u64) -> Operation {
+pub(super) fn authors(ino: Ino, snapshot: Option<u64>, skip: u64) -> Operation {
     Operation::AskHistory(HistoryQuestion::Authors { ino, snapshot, skip })
 }
 

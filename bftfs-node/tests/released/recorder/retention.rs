@@ -218,25 +218,3 @@ pub(super) fn gathering(s: &mut Script) {
     s.close(holder);
     s.succeed(admin, [awaited, Operation::Gather]);
 }
-
-pub(super) fn closing(s: &mut Script) {
-    let (admin, root) = (s.open(1), s.open(2));
-    let (name, grace_secs) = (bytes("a"), Some(1000));
-    let with = HistoryChange::RetainWith {
-        name,
-        period_secs: 0,
-        owner: None,
-        is_append_only: None,
-        grace_secs,
-    };
-    s.succeed(admin, [Operation::ChangeHistory(with)]);
-    let directory = s.file(root, lookup(ROOT, "a"));
-    let ino = s.file(root, create(directory, "f", 0o644));
-    let expired = HistoryQuestion::Expired { directory, after: 0, older_than_secs: 0 };
-    let questions = [expired, HistoryQuestion::RequestsUpTo(5)].map(Operation::AskHistory);
-    s.succeed(admin, questions.clone());
-    s.succeed(root, [write(ino, 0, 9), write(ino, 0, 1)]);
-    s.succeed(admin, [Operation::ChangeHistory(HistoryChange::Close { path: bytes("a") })]);
-    s.refuse(root, EPERM, [write(ino, 0, 1)]);
-    s.succeed(admin, questions);
-}

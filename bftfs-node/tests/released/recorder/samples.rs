@@ -286,6 +286,7 @@ pub(crate) fn samples() -> String {
         OperatorCommand::Checkpoint,
         OperatorCommand::Certificate { seq: 384 },
         OperatorCommand::RemoveUnknown,
+        OperatorCommand::Purge { begins: true },
     ] {
         samples.push(("command", variant(&command), serde_json::to_vec(&command).unwrap()));
     }

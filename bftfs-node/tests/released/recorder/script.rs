@@ -117,7 +117,7 @@ impl Script {
     }
 
     /// Goes on from a backup with this digest, or with zeros from an archive. The blocks of live
-    /// files with these indexes are lost.
+    /// files with these indexes are lost. Their extended attributes are counted after the blocks.
     pub(super) fn adopt(&mut self, backup: Digest, lost: &[u64]) {
         let mut head = format!("adopt {backup}");
         lost.iter().for_each(|index| write!(head, " {index}").unwrap());
