@@ -20,6 +20,8 @@ const HISTORY: [&str; 5] = [
     "retained audit 221356800",
 ];
 const RETAINED: [&str; 3] = ["./audit", "./audit/log", "./audit/frozen"];
+/// These were made after the backup, and then closed.
+const CLOSED: [&str; 3] = ["./audit/case", "./audit/case/file", "./audit/late"];
 
 /// A mount gives the files of snapshots numbers of its own, and hides their set-ID bits.
 fn comparable(line: &str) -> (&str, u32, &str) {
@@ -50,6 +52,9 @@ impl Recorded {
         let mut retained = RETAINED.to_vec();
         if let Some(terms) = &seen.terms {
             retained.push("./audit/draft");
+            if has_journal && self.has_level_5() {
+                retained.extend(CLOSED);
+            }
             self.assert_terms(terms, has_journal);
         }
         assert_eq!(seen.retained.iter().map(|it| &it.0).collect::<Vec<_>>(), retained);

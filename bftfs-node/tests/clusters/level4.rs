@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 use crate::listing::{Ask, Seen};
 use crate::{NODE, Recorded, succeed};
 
+const FROM_0_4_0: [&str; 2] = ["0.4.0", "0.5.0"];
 const CHECKER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../scripts/bftfs-check-receipt");
 
 /// What an administrator sees of these.
@@ -126,8 +127,8 @@ impl Recorded {
         self.assert_log(before_restore(&terms.log), "stored");
     }
 
-    /// Running replicas keep the grace and the log. Today's program derives the same receipt, so
-    /// organisations with different releases can sign together.
+    /// Running replicas keep the grace, the closings and the log. Today's program derives the same
+    /// receipt, so organisations with different releases can sign together.
     pub(crate) fn assert_running_terms(&self, terms: &Terms) {
         assert_eq!(terms.drafts, ["./audit/draft"]);
         self.assert_log(&terms.log, "recent");
@@ -159,8 +160,11 @@ pub(crate) fn assert_ended_requests(ask: Ask<'_>) {
 }
 
 #[test]
-fn the_receipt_of_0_4_0_proves_its_files_and_no_others() {
-    let cluster = Recorded::unpack("0.4.0");
+fn the_receipt_of_a_release_proves_its_files_and_no_others() {
+    FROM_0_4_0.map(Recorded::unpack).iter().for_each(check_receipt);
+}
+
+fn check_receipt(cluster: &Recorded) {
     let id = ClusterFile::load(&cluster.path("ca/cluster.toml")).unwrap().id.to_string();
     let mut check = Command::new(CHECKER);
     check.args(["signers", "1", &id, "receipt", "copy"]).current_dir(cluster.path(""));
@@ -171,16 +175,24 @@ fn the_receipt_of_0_4_0_proves_its_files_and_no_others() {
 }
 
 #[test]
-fn the_block_that_0_4_0_marked_stays_lost_and_is_no_damage() {
-    let cluster = Recorded::unpack("0.4.0");
+fn what_a_release_marked_stays_lost_and_is_no_damage() {
+    FROM_0_4_0.map(Recorded::unpack).iter().for_each(check_marks);
+}
+
+fn check_marks(cluster: &Recorded) {
     renew_id(&cluster.path("ca")).unwrap();
     succeed(&mut cluster.import("salvaged.archive", "new"));
     succeed(&mut cluster.node("verify", 0, "new"));
     let output = cluster.node("lost", 0, "new").arg("--json").output().unwrap();
     assert_eq!(output.status.code(), Some(1), "{output:?}");
     let said: Value = serde_json::from_slice(&output.stdout).unwrap();
-    let lost = said["lost"].as_array().unwrap();
-    let is_the_block = |it: &Value| it["path"] == "/stored/changed" && it["lost_bytes"] == 32 << 10;
+    let is_attribute = |it: &&Value| it["lost_attributes"] == json!(["user.long"]);
+    let (attributes, lost): (Vec<_>, Vec<_>) =
+        said["lost"].as_array().unwrap().iter().partition(is_attribute);
+    let paths: Vec<_> = attributes.iter().map(|it| it["path"].as_str().unwrap()).collect();
+    assert_eq!(paths, ["/stored/a/0"][..usize::from(cluster.has_level_5())], "{said}");
+    let is_the_block =
+        |it: &&Value| it["path"] == "/stored/changed" && it["lost_bytes"] == 32 << 10;
     assert!(lost.iter().all(is_the_block), "{said}");
     assert!(lost.iter().any(|it| it["live"] == true), "{said}");
     assert!(lost.iter().any(|it| it["snapshots"][0] == "stored"), "{said}");

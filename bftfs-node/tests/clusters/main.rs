@@ -3,6 +3,7 @@
 mod format5;
 mod history;
 mod level4;
+mod level5;
 mod listing;
 
 use std::collections::BTreeMap;
@@ -30,7 +31,7 @@ use crate::listing::{Seen, crc32};
 const NODE: &str = env!("CARGO_BIN_EXE_bftfs-node");
 const PATIENCE: Duration = Duration::from_secs(60);
 /// The releases with snapshots and disk format 5.
-const FROM_0_3_0: [&str; 2] = ["0.3.0", "0.4.0"];
+const FROM_0_3_0: [&str; 3] = ["0.3.0", "0.4.0", "0.5.0"];
 /// The replicas that were stopped and killed, with the archives that the release made of them.
 const EXPORTED: [(u32, &str); 2] = [(0, "stopped.archive"), (2, "killed.archive")];
 
@@ -47,9 +48,15 @@ struct Recorded(TempDir);
 
 impl Recorded {
     fn unpack(release: &str) -> Self {
+        Self::unpack_with(release, &[])
+    }
+
+    fn unpack_with(release: &str, options: &[&str]) -> Self {
         let place = tempfile::tempdir().unwrap();
         let packed = format!("{}/tests/clusters/{release}.tar.xz", env!("CARGO_MANIFEST_DIR"));
-        succeed(Command::new("tar").arg("-xJf").arg(packed).current_dir(place.path()));
+        succeed(
+            Command::new("tar").arg("-xJf").arg(packed).args(options).current_dir(place.path()),
+        );
         Self(place)
     }
 
@@ -107,7 +114,7 @@ impl Recorded {
         succeed(&mut self.import(archive, &data));
         let seen = self.open(&data);
         assert!(!seen.is_locked, "locks end with their sessions");
-        assert_eq!(seen.unnamed, 0, "so do files without names");
+        assert_eq!(seen.unnamed, self.reserved(&seen), "so do files without names");
         seen
     }
 
@@ -122,10 +129,10 @@ impl Recorded {
         let (from, dir) = (self.path(from), paths.cluster.parent().unwrap());
         let former = former_cluster_path(dir, &ClusterFile::load(&paths.cluster).unwrap().id);
         renew(dir);
-        succeed(
-            Command::new(NODE).args(["backup", "verify", "--signed-by"]).args([&former, &from]),
-        );
-        succeed(node("restore", 0, paths).arg("--from").arg(from).arg("--signed-by").arg(former));
+        let (mut verify, mut restore) = (Command::new(NODE), node("restore", 0, paths));
+        for command in [verify.args(["backup", "verify"]), restore.arg("--from")] {
+            succeed(command.arg(&from).arg("--signed-by").arg(&former).current_dir(self.path("")));
+        }
     }
 
     /// Compares with what was there at the last checkpoint.
@@ -207,7 +214,7 @@ impl Drop for Running {
 
 #[test]
 fn the_directories_of_every_release_are_exported_whole_and_stay_unchanged() {
-    for release in ["0905bbe", "da18de4", "0.2.0", "0.3.0", "0.4.0"] {
+    for release in ["0905bbe", "da18de4", "0.2.0", "0.3.0", "0.4.0", "0.5.0"] {
         let cluster = Recorded::unpack(release);
         for (id, _) in EXPORTED {
             let data = cluster.path(&format!("data/{id}"));
@@ -236,7 +243,7 @@ fn the_archives_of_0905bbe_bring_its_last_checkpoint() {
 
 #[test]
 fn the_archives_of_later_releases_bring_everything() {
-    for cluster in ["da18de4", "0.2.0", "0.3.0", "0.4.0"].map(Recorded::unpack) {
+    for cluster in ["da18de4", "0.2.0", "0.3.0", "0.4.0", "0.5.0"].map(Recorded::unpack) {
         renew_id(&cluster.path("ca")).unwrap();
         for (_, archive) in EXPORTED {
             cluster.assert_whole(&cluster.restore(archive));
@@ -246,11 +253,12 @@ fn the_archives_of_later_releases_bring_everything() {
 
 #[test]
 fn backups_are_verified_and_restored() {
-    for cluster in ["0.2.0", "0.3.0", "0.4.0"].map(Recorded::unpack) {
+    for cluster in ["0.2.0", "0.3.0", "0.4.0", "0.5.0"].map(Recorded::unpack) {
         cluster
             .restore_backup("backup", &cluster.paths(0, "new"), |dir| drop(renew_id(dir).unwrap()));
         let seen = cluster.open("new");
-        assert!(!seen.is_locked && seen.unnamed == 0, "the sessions have ended");
+        let has_none = !seen.is_locked && seen.unnamed == cluster.reserved(&seen);
+        assert!(has_none, "the sessions have ended");
         if let Some(terms) = &seen.terms {
             cluster.assert_restored_terms(terms);
         }
@@ -260,7 +268,7 @@ fn backups_are_verified_and_restored() {
 
 #[test]
 fn files_are_extracted_from_backups() {
-    ["0.2.0", "0.3.0", "0.4.0"].map(Recorded::unpack).iter().for_each(extract_files);
+    ["0.2.0", "0.3.0", "0.4.0", "0.5.0"].map(Recorded::unpack).iter().for_each(extract_files);
 }
 
 fn extract_files(cluster: &Recorded) {
@@ -347,6 +355,11 @@ fn the_cluster_of_0_4_0_goes_on_in_place() {
     goes_on_in_place("0.4.0");
 }
 
+#[test]
+fn the_cluster_of_0_5_0_goes_on_in_place() {
+    goes_on_in_place("0.5.0");
+}
+
 fn goes_on_in_place(release: &str) {
     let cluster = Recorded::unpack(release);
     let (ca, file) = (cluster.path("ca"), cluster.move_to_free_ports());
@@ -383,6 +396,9 @@ fn goes_on_in_place(release: &str) {
     }
     if let Some(terms) = &seen.terms {
         cluster.assert_running_terms(terms);
+    }
+    if cluster.has_level_5() {
+        cluster.assert_entry_admits();
     }
 
     // Whoever upgrades stops the next replica when the last one is ready.

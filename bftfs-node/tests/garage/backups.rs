@@ -30,7 +30,7 @@ impl Site {
         cluster
     }
 
-    fn node(&self, line: &str) -> Command {
+    pub(crate) fn node(&self, line: &str) -> Command {
         let mut node = Command::new(env!("CARGO_BIN_EXE_bftfs-node"));
         node.current_dir(&self.dir).args(line.split(' '));
         node

@@ -5,7 +5,7 @@ use serde_json::Value;
 use super::*;
 
 /// The releases that make backups in a bucket.
-const RELEASES: &[&str] = &["0.4.0"];
+const RELEASES: &[&str] = &["0.4.0", "0.5.0"];
 /// The options of the replica that the release has restored.
 const REPLICA: &str = "--cluster ca/cluster.toml --data new";
 
@@ -80,4 +80,34 @@ fn backups_of_releases_are_listed_verified_extracted_restored_and_pruned() {
         site.json(verify);
         site.assert_extracted(second, "second");
     }
+}
+
+#[test]
+fn the_encrypted_backup_of_0_5_0_is_verified_and_extracted_only_with_its_key() {
+    let site = Site::of_release("0.5.0");
+    let (path, key) = (site.dir.path().join("b.toml"), site.dir.path().join("key.toml"));
+    let settings = site.garage.settings(&site.proxy).unwrap() + "prefix = 'encrypted'\n";
+    fs::write(&path, &settings).unwrap();
+    let output = site.node("backup list b.toml").output().unwrap();
+    let said = String::from_utf8(output.stderr).unwrap();
+    assert!(!output.status.success() && said.contains("bftfs1-"), "{said}");
+
+    fs::write(path, settings + &fs::read_to_string(key).unwrap()).unwrap();
+    site.json("backup verify b.toml --signed-by former.toml");
+    site.assert_extracted(&site.json("backup list b.toml")["backups"][0], "early");
+}
+
+#[test]
+fn the_second_copies_in_a_bucket_of_0_5_0_replace_the_first() {
+    let site = Site::of_release("0.5.0");
+    let bucket = site.open(|text| text + "prefix = 'one/two'");
+    let copies = site.output("find", &["objects/one/two", "-name", "*.copy", "-printf", "%P\\n"]);
+    assert_eq!(copies.lines().count(), 4, "{copies}");
+    for copy in copies.lines() {
+        let extension = if copy.starts_with("packs/") { ".pack" } else { "" };
+        bucket.delete(&copy.replace(".copy", extension)).unwrap();
+    }
+    let recorded = site.recorded("listed.json")["backups"].take();
+    site.assert_extracted(&recorded[0], "first");
+    site.assert_extracted(&recorded[1], "second");
 }
