@@ -484,7 +484,7 @@ impl WriteBehind {
         self.status.lost += queue.writes();
         self.outputs.push_back(FileOutput::Lost { name: Bytes::new(), changes: queue.writes() });
         self.outputs.push_back(FileOutput::Rescue(Box::new(queue.rescue(cause))));
-        self.fail_flushes();
+        self.fail_flushes(|flushed| [ino, ROOT, Ino(0)].contains(&flushed));
         self.fail_changes(|changed| changed == ino);
     }
 

@@ -31,10 +31,13 @@ pub(super) struct Lost {
     unseen: BTreeSet<Ino>,
     /// How often each file lost changes, whoever was told.
     counts: BTreeMap<Ino, u64>,
+    /// How often changes in the log were lost. Any file may depend on those.
+    of_log: u64,
 }
 
 impl Lost {
     fn add(&mut self, entries: &[&Entry]) {
+        self.of_log += 1;
         self.made.extend(entries.iter().flat_map(|entry| entry.made.clone().map(Ino)));
         self.add_files(entries.iter().flat_map(|entry| entry.changed.iter().copied()));
     }
@@ -102,6 +105,11 @@ fn durable_entries(log: &Log, last: Ino, among: usize) -> Vec<&Entry> {
 }
 
 impl WriteBehind {
+    /// How often changes in the log were lost.
+    pub(crate) const fn log_losses(&self) -> u64 {
+        self.lost.of_log
+    }
+
     /// Whether this request is a change from a session that the replicas have closed. It should be
     /// withdrawn: the client would send it in the next one, which has none of the locks.
     #[must_use]
@@ -163,13 +171,13 @@ impl WriteBehind {
         failed.into_iter().for_each(|ticket| self.fail(ticket));
     }
 
-    /// Changes were lost: the flushes that wait fail, whatever their files are.
-    pub(super) fn fail_flushes(&mut self) {
+    /// Changes were lost: the flushes that wait fail, if they are of one of these files.
+    pub(super) fn fail_flushes(&mut self, concerns: impl Fn(Ino) -> bool) {
         let mut failed = Vec::new();
         let mut stays = |waiting: &Waiting| {
             let Waiting::Flush { ticket, ino, .. } = *waiting else { return true };
-            failed.push((ticket, ino));
-            false
+            failed.extend(concerns(ino).then_some((ticket, ino)));
+            !concerns(ino)
         };
         self.waiting.retain(|(_, waiting)| stays(waiting));
         self.appends.waiting.retain(|(_, waiting)| stays(waiting));
@@ -181,7 +189,7 @@ impl WriteBehind {
 
     /// They were in the log, so the changes that wait for its answer fail too.
     fn fail_waits(&mut self) {
-        self.fail_flushes();
+        self.fail_flushes(|_| true);
         for (position, waiting) in core::mem::take(&mut self.waiting) {
             match waiting {
                 Waiting::Answer { ticket, .. } => self.fail(ticket),

@@ -94,7 +94,9 @@ enum Pending {
     Flush(OpenId),
     /// So does the last close of a file, with whether that was just looked up.
     Close(Ino, bool),
-    /// Whether the new files of this directory are retained.
+    /// The close of a new file that was delegated meanwhile waits for the log.
+    Logged(OpenId),
+    /// Whether this new file is retained, or those of this directory.
     Retention(Ino),
     /// Its answer does not matter.
     Nothing,
@@ -299,8 +301,9 @@ impl<'a> Step<'a> {
             Some(Pending::Prefetch(asked)) => self.prefetched(asked, &answer),
             Some(Pending::Gather(round)) => self.gathered(round, &answer),
             Some(Pending::Flush(open)) => self.flushed(ticket, open, answer),
+            Some(Pending::Logged(open)) => self.closed(ticket, open, answer),
             Some(Pending::Close(ino, is_sought)) => self.resume_close(ino, is_sought),
-            Some(Pending::Retention(directory)) => self.learn_retention(directory, &answer),
+            Some(Pending::Retention(ino)) => self.learn_retention(ino, &answer),
             Some(Pending::Nothing) => {}
         }
     }

@@ -12,7 +12,7 @@ use bftfs_proto::types::ClientId;
 use fastrand::Rng;
 
 use crate::rig::calls::{
-    DONE, EIO, File, TIMED_OUT, attributes, lookup, plain, stat, truncate, unlink,
+    DONE, EIO, File, TIMED_OUT, attributes, create, lookup, plain, stat, truncate, unlink,
 };
 use crate::rig::{Kind, MILLI, Rig, SECOND, kind};
 
@@ -193,7 +193,7 @@ fn other_files_and_other_writes_wait_as_before() {
     rig.outside(crate::rig::calls::write(old, 0, "old")).unwrap();
     let waiting = [rig.create(0, audit, "f"), rig.create(0, ROOT, "old"), exempt];
     let early = [rig.create(0, shared, "f"), rig.create(0, shared, "g")];
-    assert_eq!(rig.sent(kind!(RetainedTop)), 5, "one for each directory, or file in the root");
+    assert_eq!(rig.sent(kind!(RetainedTop)), 4, "one for each directory, or new file in the root");
     let part = |append| Operation::Write { ino: new.ino, offset: 0, append, data: "a".into() };
     let synced = FileCall::Change { open: new.open, parts: vec![part(false)], synced: true };
     rig.hold(WRITES);
@@ -215,8 +215,12 @@ fn the_root_of_a_confined_client_may_be_retained() {
     let subtree = Some(attributes(rig.call(1, lookup("audit"))).ino);
     let rule = Some(Rule { subtree, ..Rule::default() });
     let record = RegisteredClient { rule, ..RegisteredClient::default() };
+    // The client is confined while its create is under way.
+    rig.hold(kind!(Create));
+    let creating = rig.start_open(0, create(ROOT, "log"));
     assert_eq!(rig.administer(Operation::SetClient { client: ClientId(1), record }), DONE);
-    let file = rig.create(0, ROOT, "log");
+    rig.resume();
+    let file = rig.opened(0, creating);
     put(&mut rig, file, &[(0, "first")]);
     assert_eq!(rig.call(0, write(file, 0, "again")), Err(Errno::EPERM));
 
@@ -251,6 +255,20 @@ fn refused_writes_are_rescued_as_last_written_and_reported() {
     let calls = [write(file, 0, "x"), file.sync(), file.sync()];
     assert_eq!(calls.map(|call| rig.call(0, call)), [EIO, EIO, DONE]);
     assert_eq!(rig.hosts[0].client.status().unsent_bytes, 0);
+}
+
+#[test]
+fn refused_writes_fail_no_sync_of_another_file() {
+    let (mut rig, refused) = maker(Rig::new(), 0);
+    let file = rig.create(0, ROOT, "other");
+    rig.hold(WRITES);
+    let syncs = [refused, file].map(|it| {
+        put(&mut rig, it, &[(0, "a")]);
+        rig.start(0, it.sync())
+    });
+    rig.refuse(rig.held::<2>()[0], Errno::ENOSPC);
+    rig.resume();
+    assert_eq!(syncs.map(|it| rig.outcome(it)), [EIO, DONE]);
 }
 
 #[test]
@@ -291,8 +309,8 @@ fn memory_and_the_operations_that_a_close_waits_for_are_bounded() {
     }
 }
 
-#[test]
-fn writes_follow_their_file_into_a_delegation_and_out_of_it() {
+/// A new file with unsent writes, whose directory has been delegated since.
+fn taken_into_a_delegation() -> (Rig, File) {
     let (mut rig, _) = maker(Rig::writing_behind(), 0);
     let home = directory(&mut rig);
     let file = rig.create(0, home, "f");
@@ -302,6 +320,21 @@ fn writes_follow_their_file_into_a_delegation_and_out_of_it() {
         rig.call(0, plain(symlink)).unwrap();
     }
     assert!(rig.hosts[0].client.owns(file.ino));
+    (rig, file)
+}
+
+#[test]
+fn a_close_sends_the_writes_of_a_new_file_that_was_delegated_meanwhile() {
+    let (mut rig, file) = taken_into_a_delegation();
+    assert_eq!(rig.call(0, file.flush(1)), DONE);
+    assert_eq!(rig.hosts[0].client.status().unsent_bytes, 0);
+    rig.lose_session(0);
+    assert_eq!(saved(&rig.rescues), []);
+}
+
+#[test]
+fn writes_follow_their_file_into_a_delegation_and_out_of_it() {
+    let (mut rig, file) = taken_into_a_delegation();
     assert_eq!(get(&mut rig, file, 0, 9), b"a\0c\0e");
     put(&mut rig, file, &[(1, "bC")]);
     let recall = rig.start(1, stat(file.ino));

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use bftfs_fs::behind::{BehindSettings, Rescue};
 use bftfs_fs::client::{FileCall, FileClient, FileOutput, Notice, ReadPolicy};
 use bftfs_fs::{
-    Call, FileSystem, Ino, LEVEL, Operation, Outcome, check, decode_outcome, encode_outcome,
+    Call, Errno, FileSystem, Ino, LEVEL, Operation, Outcome, check, decode_outcome, encode_outcome,
 };
 use bftfs_proto::Tree;
 use bftfs_proto::caching::Caching;
@@ -323,6 +323,12 @@ impl Rig {
     pub(crate) fn answer_held(&mut self, outcome: &Outcome) {
         let [id] = self.held();
         self.end(id, Ok(encode_outcome(outcome)));
+        self.settle();
+    }
+
+    /// Answers a held request with this error, without executing it.
+    pub(crate) fn refuse(&mut self, id: usize, errno: Errno) {
+        self.end(id, Ok(encode_outcome(&Err(errno))));
         self.settle();
     }
 

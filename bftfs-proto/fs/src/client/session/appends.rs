@@ -23,8 +23,8 @@ use crate::errno::Errno;
 use crate::operation::{Operation, RenameMode, Response, Touch};
 
 use super::jobs::{Job, Kind, State};
-use super::order::Name;
-use super::{Answer, IO_ERROR, Pending, Step, attributes, call_of};
+use super::order::{Key, Name};
+use super::{Answer, DONE, IO_ERROR, Pending, Step, attributes, call_of};
 
 /// The most directories that are remembered not to be retained.
 const DIRECTORIES_MAX: usize = 4096;
@@ -73,45 +73,48 @@ impl Appended {
 impl Step<'_> {
     /// A hold can end the grace of a retained file, so its overwrites have to wait. No directory
     /// ever becomes retained, and no file moves into one. The question travels beside the create.
-    /// It is asked anew of the root: an administrator can confine this client to any directory.
+    /// In the root, [`Self::note_made`] asks of the file itself: an administrator can confine this
+    /// client to any directory at any moment.
     pub(super) fn ask_for_retention(&mut self, call: &Call) {
         if let Some(ino) = directory_of(&call.operation)
             && self.behind.appends.batching.is_some()
             && !self.behind.owns(ino)
-            && (ino == ROOT || !self.session.files.unretained.contains(&ino))
+            && ino != ROOT
+            && !self.session.files.unretained.contains(&ino)
         {
-            if ino == ROOT && !self.session.files.unretained.remove(&ino) {
-                // The answer may be about another directory than the one that has these files.
-                for file in self.session.files.open.values_mut() {
-                    file.made_in.take_if(|it| *it == ROOT);
-                }
-            }
             let question = call_of(&call.credentials, Operation::RetainedTop { ino });
             self.ask(Pending::Retention(ino), question, How::Read);
         }
     }
 
     /// EOPNOTSUPP comes from a level without retention.
-    pub(super) fn learn_retention(&mut self, directory: Ino, answer: &Answer) {
+    pub(super) fn learn_retention(&mut self, ino: Ino, answer: &Answer) {
+        self.session.end(Key::Retention(ino), 0);
         let known = &mut self.session.files.unretained;
         if let Ok(Ok(Response::RetainedTop(None)) | Err(Errno::EOPNOTSUPP)) = answer {
             if known.len() >= DIRECTORIES_MAX {
                 known.pop_first();
             }
-            known.insert(directory);
+            known.insert(ino);
         }
     }
 
     /// A create has opened a file. An empty one that has never changed is as good as new.
-    pub(super) fn note_made(&mut self, operation: &Operation, found: &Attributes) {
+    pub(super) fn note_made(&mut self, call: &Call, found: &Attributes) {
         if let Some(stale_nanos) = self.behind.appends.batching
             && (found.size, found.ctime) == (0, found.btime)
             && !self.behind.owns(found.ino)
             && let Some(file) = self.session.files.open.get_mut(&found.ino)
             && file.made_in.is_none()
         {
-            file.made_in = directory_of(operation);
+            let (ino, directory) = (found.ino, directory_of(&call.operation));
+            file.made_in = directory.map(|it| if it == ROOT { ino } else { it });
             file.blank_until = self.session.now.after(stale_nanos);
+            if directory == Some(ROOT) {
+                self.session.order.begin(Key::Retention(ino), 0);
+                let question = call_of(&call.credentials, Operation::RetainedTop { ino });
+                self.ask(Pending::Retention(ino), question, How::Read);
+            }
         }
     }
 
@@ -257,7 +260,14 @@ impl Step<'_> {
     pub(super) fn appended_through(&self, open: OpenId) -> Option<Ino> {
         let handle = self.session.files.handles.get(&open)?;
         let waits = handle.writes && !self.session.breaks(FileFault::EarlyClose);
-        (waits && self.behind.appends.has(handle.ino)).then_some(handle.ino)
+        let has_some = self.behind.appends.has(handle.ino) || self.was_taken_in(handle.ino);
+        (waits && has_some).then_some(handle.ino)
+    }
+
+    /// Whether a new file has been delegated since. Its batches may then be only in the log.
+    fn was_taken_in(&self, ino: Ino) -> bool {
+        self.behind.owns(ino)
+            && self.session.files.open.get(&ino).is_some_and(|file| file.made_in.is_some())
     }
 
     /// Has `pending` answered when the present appends to a file are executed or lost.
@@ -268,6 +278,18 @@ impl Step<'_> {
 
     /// The close of a descriptor has waited for them.
     pub(super) fn flushed(&mut self, ticket: u64, open: OpenId, answer: Answer) {
+        if let Some(ino) = self.session.files.handles.get(&open).map(|handle| handle.ino)
+            && answer == DONE
+            && self.was_taken_in(ino)
+        {
+            self.session.pending.insert(ticket, Pending::Logged(open));
+            return self.behind.flush(self.session.now, ticket, ino);
+        }
+        self.closed(ticket, open, answer);
+    }
+
+    /// The close of a descriptor has nothing left to wait for.
+    pub(super) fn closed(&mut self, ticket: u64, open: OpenId, answer: Answer) {
         let result = if self.close_fails(open) { IO_ERROR } else { answer };
         self.session.complete(ticket, result);
     }

@@ -37,7 +37,7 @@ use super::{Answer, INVALID, OWN_TICKETS, Pending, Step};
 pub(super) struct Files {
     pub(super) handles: BTreeMap<OpenId, Handle>,
     pub(super) open: BTreeMap<Ino, OpenFile>,
-    /// Directories that are known not to be retained.
+    /// Directories, and open files that were made in the root, that are known not to be retained.
     pub(super) unretained: BTreeSet<Ino>,
     /// The jobs that remove each name, by number, and whether it was looked up meanwhile.
     removals: BTreeMap<(Name, u64), bool>,
@@ -65,7 +65,7 @@ pub(super) struct OpenFile {
     /// How many losses all files had when it last grew at the replicas. After a further one, its
     /// appends wait: they would probably be lost too.
     pub(super) grew_after: u64,
-    /// Its directory, if this client has made it there outside a delegation.
+    /// Its directory, if this client has made it there outside a delegation. In the root, itself.
     pub(super) made_in: Option<Ino>,
     /// Until then it counts as empty at the replicas, if nothing has changed or locked it.
     pub(super) blank_until: Mono,
@@ -158,9 +158,9 @@ impl Step<'_> {
             let file = self.session.files.open.entry(found.ino).or_default();
             file.opens += 1;
             file.may_be_kept |= matches!(job.call.operation, Operation::Tmpfile { .. });
-            self.note_made(&job.call.operation, &found);
+            self.note_made(&job.call, &found);
             // It may be an old file, whose release is under way.
-            job.waits.push(Key::Release(found.ino));
+            job.waits.extend([Key::Release(found.ino), Key::Retention(found.ino)]);
             job.kind = Kind::Created { open: new.0, writes: new.1, found };
             (job.call.operation, job.is_fenced) = (Operation::Null, false);
             return self.advance(job);
@@ -269,6 +269,7 @@ impl Step<'_> {
         if file.opens == 0
             && let Some(file) = files.remove(&ino)
         {
+            self.session.files.unretained.remove(&ino);
             // No retained file is delegated.
             let finishes = file.is_unfinished && !self.behind.owns(ino);
             if finishes {

@@ -65,7 +65,8 @@ impl Step<'_> {
         let handle = self.session.files.handles.get(&open)?;
         job.call.credentials = handle.who.clone();
         let (ino, reported, lost_locks) = (handle.ino, handle.reported, handle.lost_locks);
-        Some(Writer { open, ino, reported, lost_locks, all_losses: self.behind.losses(ROOT) })
+        let (all_losses, log_losses) = (self.behind.losses(ROOT), self.behind.log_losses());
+        Some(Writer { open, ino, reported, lost_locks, all_losses, log_losses })
     }
 
     pub(super) fn start_change(
@@ -230,7 +231,7 @@ impl Step<'_> {
         let handle = files.handles.get_mut(&writer.open);
         let reported = handle.as_ref().map_or(writer.reported, |handle| handle.reported);
         let reported = if response.is_some() { reported.max(writer.reported) } else { reported };
-        let has_lost = reported < losses || self.behind.losses(ROOT) != writer.all_losses;
+        let has_lost = reported < losses || self.behind.log_losses() != writer.log_losses;
         let has_error = response.is_none() && handle.as_ref().is_some_and(|it| it.has_error);
         if has_lost || has_error {
             result = IO_ERROR;
