@@ -249,6 +249,8 @@ mod long {
             }
             each() { admin receipt day $1 --each --latest 3 --out $1; }
             next_day; each gap; fails ./huge each big
+            bounded() { admin receipt day gap --each --latest 1 --out bounded --max-bytes $1; }
+            fails 'raise --max-bytes' bounded 1; bounded 1; bounded 1K; ls bounded/$day/x/statement
             echo 2 >>m/gap/x/f; sync m
             next_day; mkdir -p gap/.changed/$day/in-the-way; fails $day each gap
             fails ./huge each big; each big

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use anyhow::{Context as _, ensure};
@@ -36,6 +36,15 @@ pub(super) struct Each<'a> {
 impl Each<'_> {
     fn list(&self, kind: &str, snapshot: &SnapshotInfo) -> PathBuf {
         self.receipt.out.join(kind).join(&snapshot.name)
+    }
+
+    /// The mark of a list whose refused names were given up. Another bound tries them again.
+    fn given_up(&self, list: &Path) -> PathBuf {
+        list.join(format!("refused-{}", self.receipt.max_bytes))
+    }
+
+    fn is_settled(&self, list: &Path) -> bool {
+        list.join("done").exists() || self.given_up(list).exists()
     }
 
     /// How a list begins. Another snapshot may get the same name later.
@@ -69,7 +78,7 @@ impl Each<'_> {
             "it has the receipts of another path or snapshot: give each path its own --out, and \
              each snapshot a new name"
         );
-        if age.is_some() && done.exists() {
+        if age.is_some() && self.is_settled(&list) {
             return Ok(());
         }
         // What the tree itself rules out is given up when the snapshot leaves the latest ones.
@@ -90,7 +99,8 @@ impl Each<'_> {
             }
         }
         if is_done {
-            fs::create_dir_all(done).with_context(|| cannot_write(&list))?;
+            let mark = if age.is_some() && failed > 0 { self.given_up(&list) } else { done };
+            fs::create_dir_all(mark).with_context(|| cannot_write(&list))?;
         }
         ensure!(failed == 0, "{failed} of its names got no receipt");
         Ok(())
@@ -105,7 +115,7 @@ impl Each<'_> {
         {
             let (list, snapshot) = entry.map(|it| (it.path(), it.file_name()))?;
             let is_kept = self.history.snapshots.iter().any(|it| snapshot == *it.name);
-            if !is_kept && !list.join("done").exists() && list.join("names").exists() {
+            if !is_kept && !self.is_settled(&list) && list.join("names").exists() {
                 let (text, out) = (fs::read(list.join("names"))?, out.join(snapshot));
                 let lacks = |it: &&[u8]| {
                     let path = [&self.receipt.path.0[..], &[Bytes::copy_from_slice(it)]].concat();
