@@ -231,6 +231,29 @@ impl Pool {
         self.is_within_quota(request.client, (1, request.bytes()), offers)
     }
 
+    /// The oldest unready requests of its client that `may_go`, as many as make room for this one.
+    pub(super) fn room_for(
+        &self,
+        request: &Request,
+        offers: usize,
+        may_go: impl Fn(&Digest) -> bool,
+    ) -> Option<Vec<Digest>> {
+        let client = request.client;
+        let (count, bytes) = self.queues.get(&client).map_or((0, 0), |it| (it.count, it.bytes));
+        let mut bytes = (bytes + request.bytes()).saturating_sub(offers * PIPELINE_BYTES);
+        let mut others = self.pending.iter().filter_map(|(_, digest)| {
+            let body = self.get(digest).filter(|it| it.request.client == client)?;
+            (!body.is_ready() && may_go(digest)).then(|| (*digest, body.request.bytes()))
+        });
+        let mut surplus = Vec::new();
+        while !is_within_quota(client, count + 1 - surplus.len(), bytes) {
+            let (digest, freed) = others.next()?;
+            surplus.push(digest);
+            bytes = bytes.saturating_sub(freed);
+        }
+        Some(surplus)
+    }
+
     fn is_within_quota(&self, client: ClientId, more: (usize, usize), offers: usize) -> bool {
         let (count, bytes) = self.queues.get(&client).map_or((0, 0), |it| (it.count, it.bytes));
         let bytes = (bytes + more.1).saturating_sub(offers * PIPELINE_BYTES);

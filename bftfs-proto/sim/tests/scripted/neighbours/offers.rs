@@ -3,6 +3,7 @@
 use bftfs_fs::LEVEL;
 use bftfs_proto::Digest;
 use bftfs_proto::auth::Signature;
+use bftfs_proto::config::CLIENT_PENDING_REQUESTS_MAX;
 use bftfs_proto::engine::Input;
 use bftfs_proto::message::{Data, Message, OfferedRequest, Request};
 use bftfs_proto::types::{ClientId, ReplicaId};
@@ -87,6 +88,21 @@ fn a_replica_that_makes_no_offers_is_waited_for_once() {
         millis(net, ticket)
     });
     assert_eq!(waits, [300, 0, 0]);
+}
+
+/// Replica 3 hears nothing, and repeats an offer that the others have long executed.
+#[test]
+fn a_replica_that_lags_is_not_waited_for() {
+    let (net, mount) = &mut cluster(LEVEL);
+    net.lose(|it| it.to == Machine(3));
+    net.order_to(*mount, 20);
+    let waits = [(); 3].map(|()| {
+        net.run(2 * SECOND);
+        net.say(Machine(3), Machine(0), offers(1, &[Digest::of(b"old")]));
+        let (ticket, _) = submit(net, *mount);
+        millis(net, ticket)
+    });
+    assert_eq!(waits, [0; 3]);
 }
 
 #[test]
@@ -238,6 +254,31 @@ fn a_primary_that_censors_large_requests_is_replaced() {
         let waited = millis(net, ticket);
         assert!(waited < if is_offered { 1500 } else { 2500 }, "{waited}");
         assert_eq!(views(net), 1);
+    }
+}
+
+/// It fills its quota at the primary alone, and then sends a request to the backups alone.
+#[test]
+fn a_client_cannot_keep_its_request_from_the_primary_by_filling_its_quota_there() {
+    for bytes in [1, LARGE] {
+        let scene = &mut Scene::new(true);
+        let net = &mut scene.net;
+        let mut rogue = Rogue::new(net);
+        // The first ones are proposed, and after that all need offers.
+        for count in [1, CLIENT_PENDING_REQUESTS_MAX] {
+            for _ in 0..count {
+                let request = rogue.junk(net, 1);
+                rogue.send(net, &[0], &request);
+            }
+            net.run(100 * MILLI);
+        }
+        let waiting = net.hosts[0].replica.status().waiting;
+        assert_eq!(waiting, CLIENT_PENDING_REQUESTS_MAX, "the setup");
+        let request = rogue.next(net, write(scene.log, 0, bytes));
+        rogue.send(net, &[1, 2, 3], &request);
+        net.run(5 * SECOND);
+        assert_eq!(views(net), 0, "{bytes}");
+        assert!(proposed(net).contains(&request.digest(&net.cluster.id)));
     }
 }
 
