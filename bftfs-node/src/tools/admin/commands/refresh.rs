@@ -5,7 +5,7 @@
 //! there without any data. The replica then fetches the state, of which it believes only what a
 //! quorum has signed. The others give it its place when it answers with its new key.
 //!
-//! A round keeps no record. It refreshes the replicas whose certificates are old, and begins with
+//! A round keeps no plan. It refreshes the replicas whose certificates are old, and begins with
 //! the one at which an earlier round was interrupted: either the cluster waits for its vote, or the
 //! certificate in the administrator's directory has a key that the cluster does not know.
 
@@ -202,10 +202,13 @@ impl<'a> Visit<'a> {
         let mut abandoned = json!(UNKNOWN);
         if state != State::Awaited || answers(&self.session, file, replica).is_err() {
             abandoned = self.prepare(replica, state)?;
+            let mark = self.checked_mark(replica);
+            File::create(&mark).with_context(|| format!("cannot create {}", mark.display()))?;
             self.give_key(replica)?;
         }
         self.tell(replica, "answers with its new key, and fetches the state");
         let said = self.await_state(replica)?;
+        let _if_there_is_one = fs::remove_file(self.checked_mark(replica));
         *done += 1;
         self.check_copies(&BTreeMap::from([(replica, said)]))?;
         let seconds = started.elapsed().as_secs_f64();
@@ -241,11 +244,12 @@ impl<'a> Visit<'a> {
         }
         let Said::Condition(Condition { cold, .. }) = own else {
             if own == Said::Nothing {
+                self.require_earlier_check(replica, &all)?;
                 eprintln!("replica {replica} does not tell whether it leaves objects in a bucket");
             }
             return Ok(json!(UNKNOWN));
         };
-        if let Some(ColdObjects { name, count: 1.., are_encrypted: true, .. }) = cold {
+        if let Some(ColdObjects { name, are_encrypted: true, .. }) = cold {
             self.require_secret(replica, name)?;
         }
         // Before the wipe: no later run could tell the name.
@@ -264,6 +268,31 @@ impl<'a> Visit<'a> {
             }
             abandoned
         }))
+    }
+
+    /// Exists from when a round has allowed the wipe of this replica until it votes again.
+    fn checked_mark(&self, replica: ReplicaId) -> PathBuf {
+        self.options.dir.join(format!("refresh.checked-{replica}"))
+    }
+
+    /// A change by hand looks like an interrupted round, but nobody has looked for its secret.
+    fn require_earlier_check(
+        &self,
+        replica: ReplicaId,
+        others: &BTreeMap<ReplicaId, Said>,
+    ) -> anyhow::Result<()> {
+        let encrypts = |said: &Said| matches!(said, Said::Condition(Condition { cold: Some(it), .. }) if it.are_encrypted);
+        let dir = self.options.dir.join("identities");
+        ensure!(
+            !(dir.exists() || others.values().any(encrypts))
+                || self.checked_mark(replica).exists()
+                || self.options.ignore == Some(replica.0),
+            "replica {replica} does not tell whether it has encrypted cold packs, whose secret the \
+             wipe would destroy. Start it, or finish the change of its key. Or copy its `identity` \
+             to {}, and give `--ignore {replica}`",
+            dir.display()
+        );
+        Ok(())
     }
 
     /// The wipe destroys the secret of objects that may be the last copies of something.

@@ -106,6 +106,15 @@ mod long {
             fs::copy(dir.join("replica-2/data/identity"), saved.join("south"))?;
             ensure!(stops(lab, "", &[])?.contains("has no copy") && keys(lab)? == first);
 
+            // A change by hand looks like an interrupted round.
+            let mut certs = command("bftfs-certs", None)?;
+            ensure!(
+                certs.args(["replica", "0", "--dir"]).arg(dir.join("office")).status()?.success()
+            );
+            lab.cluster.kill(0)?;
+            ensure!(stops(lab, "", &[])?.contains("does not tell whether it has encrypted"));
+            lab.cluster.restart(0)?;
+
             fs::copy(dir.join("replica-0/data/identity"), saved.join("east"))?;
             let said = lab.cluster.refresh("", &["--most", "1"])?;
             ensure!(said.contains("identities/east") && keys(lab)?[0] != first[0], "{said}");
