@@ -168,7 +168,8 @@ impl Mover {
 fn delete_loose(shared: &Shared, now: Wall) -> io::Result<bool> {
     let cold = shared.cold();
     let absent = shared.index().absent.clone();
-    let encrypts = cold.encryption() == ColdEncryption::On;
+    // While it waits for the level, nothing would take up or delete a plain upload either.
+    let encrypts = cold.encryption() != ColdEncryption::Off;
     // After a restart, a new pack may have the number of a dead one.
     let mut gone = cold.loose.expired(now, |name| match shared.index().packs.get(name.id) {
         Some(Pack { home: PackHome::Cold(own), .. }) => *own != name,

@@ -74,7 +74,7 @@ fn packs_wait_for_the_format_and_an_upload_that_began_in_plain_is_deleted() {
     let report = rig.settle();
     assert_eq!((report.encryption, report.packs), (ColdEncryption::Waiting, 0));
     assert!(report.problem.unwrap().contains("level 5") && report.waiting_bytes > 0);
-    assert_eq!((rig.readable(), report.plain_objects), ((3, 3), 3));
+    assert_eq!((rig.readable(), report.plain_objects), ((0, 0), 0));
     rig.store.await_room(u64::MAX).expect("no pack can make room");
 
     rig.store.follow_format(ENCRYPTING_FORMAT);
