@@ -40,7 +40,9 @@ const UNSIGNED: &str = "is not signed: whoever has kept it can have changed it. 
                         suffices for every change. A joint cluster begins with its founders \
                         alone. `bftfs-node backup` makes backups that are signed";
 
-const RECOVERS: &str = "Start the replica: it then fetches the state from the others";
+const RECOVERS: &str = "Start the replica: it then fetches the state from the others. If most \
+                        replicas lost their data, restore a backup instead: `bftfs-certs \
+                        prepare-restore`";
 
 static VERSION: LazyLock<String> = LazyLock::new(|| {
     let lacks = if cfg!(feature = "cold") { "" } else { ", reduced: no cold packs" };

@@ -13,8 +13,14 @@ use crate::joint::{self, Founder, Founding};
 use crate::restoring::{NewKeys, Restoring, copies};
 use crate::{Authority, CertsError, Period, Subject, cluster_path};
 
-/// Moves the keys that are to be replaced into a new directory, and goes back to `former`.
-fn begin(dir: &Path, former: &ClusterFile, keys: NewKeys) -> Result<(), CertsError> {
+/// Moves the keys that are to be replaced into a new directory, and goes back to `former`. The
+/// files in `spared` stay.
+fn begin(
+    dir: &Path,
+    former: &ClusterFile,
+    keys: NewKeys,
+    spared: &[&str],
+) -> Result<(), CertsError> {
     if joint::is_waiting(former) {
         return Err(CertsError::unusable(&former.path, joint::WAITS));
     }
@@ -30,6 +36,7 @@ fn begin(dir: &Path, former: &ClusterFile, keys: NewKeys) -> Result<(), CertsErr
     };
     let mut names = files::names(dir)?;
     names.retain(|name| is_administrator(name) || keys == NewKeys::All && is_key(name));
+    names.retain(|name| !spared.contains(&name.as_str()));
     // That of another time may prove other backups.
     let is_other = ClusterFile::load(&path).is_ok_and(|it| it.to_toml() != former.to_toml());
     names.extend(is_other.then(|| "cluster.toml".into()));
@@ -47,7 +54,7 @@ pub fn rekey(dir: &Path, former: &ClusterFile, keys: NewKeys, days: u32) -> Resu
     files::make_dir(dir)?;
     let _lock = files::lock(dir)?;
     let kept = (keys != NewKeys::All).then(|| Authority::load(dir, name)).transpose()?;
-    begin(dir, former, keys)?;
+    begin(dir, former, keys, &[])?;
     let authority = kept.map_or_else(|| Authority::create(dir, name), Ok)?;
     let id = crate::new_id(former.level().max(Feature::Restores.level()))?;
     let ca = crate::authority::CA_CERTIFICATE.into();
@@ -88,22 +95,33 @@ pub fn make_member(
         return Ok(path);
     }
     files::make_dir(dir)?;
-    files::lock(dir).and_then(|_lock| begin(dir, former, NewKeys::All))?;
+    // With an administrator elsewhere, these are a user's.
+    let spared: &[&str] = if administrator.is_some() { &["client.crt", "client.key"] } else { &[] };
+    files::lock(dir).and_then(|_lock| begin(dir, former, NewKeys::All, spared))?;
     joint::make_member(dir, name, place, administrator, days)
 }
 
 /// As [`joint::found`], with the settings of `former`, after [`make_member`].
 ///
 /// # Errors
-/// As that function.
+/// As that function, or if a member file has a replica's former key.
 pub fn found(
     dir: &Path,
     former: &ClusterFile,
     members: &[PathBuf],
     days: u32,
 ) -> Result<(), CertsError> {
+    for path in members {
+        if former.principal(&Founder::load(path)?.replica).is_some() {
+            let why = "has a former key: its organisation must run `bftfs-certs prepare-restore \
+                       --new-keys` too, and hand out the new file";
+            return Err(CertsError::unusable(path, why));
+        }
+    }
     let mut founding = Founding::named(&former.name);
-    (founding.durability, founding.level) = (former.durability, Some(former.level()));
+    founding.durability = former.durability;
+    // The id has the level. That of `former` differs between copies from before and after a restore.
+    founding.level = Some(Feature::Restores.level());
     founding.capacity_bytes = former.capacity_bytes;
     founding.capacity_inodes = former.capacity_inodes;
     founding.memory_bytes = former.memory_bytes.unwrap_or(founding.memory_bytes);

@@ -62,10 +62,8 @@ impl PrepareRestore {
             );
         }
         if let Some(Restoring { former, .. }) = &begun {
-            println!(
-                "This goes on with a restore that has begun. If a replica has run since then,"
-            );
-            println!("remove {} and repeat this command.", former.path.display());
+            println!("This goes on with a restore that has begun. Only if all organisations mean");
+            println!("to begin another one, remove {} first.", former.path.display());
         }
         let (kind, is_prepared) =
             begun.as_ref().map_or((NewKeys::None, false), |it| (it.keys, it.is_prepared));
@@ -84,11 +82,16 @@ impl PrepareRestore {
             let founder = (&name[..], &place, self.administrator.as_deref());
             let made = lost_keys::make_member(dir, &former, founder, *days)?;
             println!("Hand {} to the other organisations. It is public", made.display());
+            println!("Each of them runs this command too, even one that still has its keys");
             println!("With the new files of all, each runs: bftfs-certs prepare-restore FILE...");
             return Ok(());
         }
         let lacks_founder = former.is_joint() && (self.new_keys || self.new_administrators);
-        ensure!(!lacks_founder, "for new keys, each organisation gives {AS_FOUNDER}");
+        ensure!(
+            !lacks_founder,
+            "for new keys, each organisation gives {AS_FOUNDER}, even one that still has its keys. \
+             `bftfs-certs show` lists the founders and addresses"
+        );
         ensure!(self.founder.is_none(), "a cluster of one owner has no --founder: leave that out");
         let is_founding = former.is_joint() && keys == NewKeys::All;
         if !self.members.is_empty() {

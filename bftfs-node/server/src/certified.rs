@@ -40,8 +40,8 @@ pub struct Signers {
 pub enum Unproven {
     #[error(
         "it is of the cluster with the id {found}, and the cluster file has the id {expected}: use \
-         a cluster file with the first id. If `bftfs-certs new-id` has replaced that file, it kept \
-         it as cluster-{found:?}.toml"
+         a cluster file with the first id, and name it with --signed-by. If a restore has replaced \
+         that file, it is kept as cluster-{found:?}.toml"
     )]
     Foreign { found: Digest, expected: Digest },
     #[error(

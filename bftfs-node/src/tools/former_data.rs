@@ -12,6 +12,9 @@ use bftfs_store::disk::IdentityFile;
 use bftfs_store::{DataError, Owner, system};
 use tracing::warn;
 
+/// How the name of a directory with former data begins.
+const ASIDE: &str = "before-restore-";
+
 /// The id of the cluster whose data this is.
 pub(super) fn cluster_of(data: &Path) -> Option<Digest> {
     match IdentityFile::read(&system::disk(data), &Owner { cluster: Digest::ZERO, replica: 0 }) {
@@ -42,17 +45,18 @@ pub(super) fn unmark(cluster: &Path) {
 
 /// Whether a replica has made this. Its operator may keep backups, keys or cold packs beside it.
 fn is_data(name: &str) -> bool {
-    let (stem, extension) = name.split_once('.').unwrap_or((name, ""));
-    matches!(stem, "identity" | "kept" | "journal" | "store" | "evidence" | "catalogs")
-        || matches!(stem, "parting" | "promises-ended" | "restored")
-        || stem.starts_with("backup-key-")
-        || extension == "sock"
+    let name = name.strip_suffix(".new").or(name.strip_suffix(".next")).unwrap_or(name);
+    let is_hash = |it: &str| it.len() == 32 && it.bytes().all(|it| it.is_ascii_hexdigit());
+    matches!(name, "identity" | "kept" | "journal" | "store" | "evidence" | "catalogs")
+        || matches!(name, "parting" | "parting.toml" | "promises-ended" | "restored.txt")
+        || name.strip_prefix("backup-key-").is_some_and(is_hash)
+        || name.ends_with(".sock")
 }
 
 /// Moves the data of another cluster than `new` one level down, since `data` may be a mount point.
 pub(super) fn set_aside(data: &Path, new: Digest) -> Result<()> {
     let Some(old) = cluster_of(data).filter(|old| *old != new) else { return Ok(()) };
-    let (disk, aside) = (system::disk(data), data.join(format!("before-restore-{old:?}")));
+    let (disk, aside) = (system::disk(data), data.join(format!("{ASIDE}{old:?}")));
     let _lock = disk.lock().context("stop the replica, and repeat this command")?;
     let mut names =
         fs::read_dir(data)?.map(|it| Ok(it?.file_name())).collect::<Result<Vec<_>>>()?;
@@ -68,4 +72,10 @@ pub(super) fn set_aside(data: &Path, new: Digest) -> Result<()> {
     }
     eprintln!("The former data is in {}, until you remove it", aside.display());
     Ok(())
+}
+
+/// How many restores have left former data in this directory.
+pub(super) fn count_aside(data: &Path) -> u64 {
+    let names = fs::read_dir(data).into_iter().flatten().flatten().map(|it| it.file_name());
+    names.filter(|name| name.as_encoded_bytes().starts_with(ASIDE.as_bytes())).count() as u64
 }

@@ -14,6 +14,7 @@ use bftfs_ops::{OperatorCommand, ask};
 use bftfs_store::{ColdReport, Leftover};
 use serde::Deserialize;
 
+use super::former_data;
 use super::progress::progress_bar;
 
 const POLL: Duration = Duration::from_millis(200);
@@ -130,6 +131,8 @@ pub(crate) fn run(socket: &Path, as_json: bool) -> anyhow::Result<ExitCode> {
         cold.unknown.error = Some("the bucket does not list its objects".into());
         cold.unknown.is_refused = false;
     }
+    let former = former_data::count_aside(&socket.with_file_name("."));
+    now.purge.store.left.insert(Leftover::FormerData, former);
     Ok(report(&now, is_done(&now), &open, as_json))
 }
 
@@ -195,5 +198,6 @@ fn describe(what: Leftover) -> &'static str {
         Leftover::NoRoom => "packs whose live blocks have no room: free some on the disk",
         Leftover::Undeleted => "packs and objects that could not be deleted: see the log",
         Leftover::Journal => "old segments of the journal: see the log, and the free space",
+        Leftover::FormerData => "before-restore-* beside the socket, maybe last copies: remove it",
     }
 }

@@ -30,7 +30,9 @@ pub enum DataError {
     #[error(
         "there is no data of {expected} in {}. If the cluster is new, create it with `bftfs-node \
          format`. If the replica lost its data, run `bftfs-node recover`: it must not start as a \
-         new one, because it has forgotten its votes", path.display()
+         new one, because it has forgotten its votes. If most replicas lost theirs, or a restore \
+         has begun, do neither: `bftfs-certs prepare-restore` begins or continues a restore from a \
+         backup", path.display()
     )]
     Missing {
         /// The directory.
@@ -57,7 +59,7 @@ pub enum DataError {
     /// Written by another replica.
     #[error(
         "the data directory {} belongs to {found}, not to {expected}; check the paths in the \
-         configuration", path.display()
+         configuration. During a restore, run `bftfs-node restore` first", path.display()
     )]
     Foreign {
         /// The directory.

@@ -225,6 +225,8 @@ impl StatusReport {
             slow_primaries: self.replica.slow_primaries.clone(),
             delaying_clients: delaying.map(|it| (it.id, name_of(it.id).cloned())).collect(),
             lacks_recovery_bounds: self.replica.listening == Some(None) && self.hears_quorum(),
+            recovering: self.replica.peers.iter().filter(|peer| peer.listening).count()
+                + usize::from(self.replica.listening.is_some()),
             stall: self.stall.as_ref().map(Stall::describe),
             damaged_blocks: self.store.contents.damaged - self.store.contents.refused,
             refused_blocks: self.store.contents.refused,

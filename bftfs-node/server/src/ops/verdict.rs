@@ -23,6 +23,8 @@ const SLOW_SECONDS: u64 = 3600;
 const KEPT_FROM_VOTING: &str = "this replica cannot vote until enough others have told it how far \
     they are. If they all run and this lasts, one keeps it from voting: give it a new key with \
     `bftfs-certs replica` and `bftfs-node admin replica set`";
+const STATE_LOST: &str = "most replicas have lost their data. If they do not catch up, restore a \
+    backup: `bftfs-certs prepare-restore` prints the steps";
 
 /// How urgent it is to act.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -78,6 +80,8 @@ pub(crate) struct Facts {
     pub(crate) delaying_clients: Vec<(u32, Option<String>)>,
     /// This replica recovers without its state, and does not know yet from when it may vote.
     pub(crate) lacks_recovery_bounds: bool,
+    /// The replicas that recover without their state, which may include this one.
+    pub(crate) recovering: usize,
     /// What execution waits for.
     pub(crate) stall: Option<String>,
     pub(crate) damaged_blocks: usize,
@@ -187,6 +191,11 @@ impl Facts {
         })
     }
 
+    fn recovery(&self) -> Option<&'static str> {
+        let most = (2 * self.recovering > self.seats.len()).then_some(STATE_LOST);
+        most.or(self.lacks_recovery_bounds.then_some(KEPT_FROM_VOTING))
+    }
+
     fn advice(&self) -> Vec<(Health, String)> {
         let seats = (0_u32..).zip(&self.seats);
         let troubles =
@@ -200,7 +209,7 @@ impl Facts {
         let Self { damaged_blocks: damaged, used_percent: used, waiting_approvals: asked, .. } =
             *self;
         let others = [
-            self.lacks_recovery_bounds.then(|| KEPT_FROM_VOTING.into()),
+            self.recovery().map(str::to_owned),
             self.slowest_primary().map(|SlowPrimary { id, views, .. }| {
                 format!(
                     "calls were slow in {views} views of {}: check its machine and its links, or \
@@ -374,9 +383,11 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_that_is_kept_from_voting_is_advised_a_new_key() {
-        let advice = Facts { lacks_recovery_bounds: true, ..cluster(4, &[]) }.verdict().advice;
-        assert!(advice.concat().contains("give it a new key"), "{advice:?}");
+    fn a_replica_that_is_kept_from_voting_is_advised_a_new_key_unless_most_are() {
+        for (recovering, advice) in [(1, KEPT_FROM_VOTING), (3, STATE_LOST)] {
+            let facts = Facts { lacks_recovery_bounds: true, recovering, ..cluster(4, &[]) };
+            assert_eq!(facts.verdict().advice, [advice]);
+        }
     }
 
     #[test]

@@ -171,7 +171,8 @@ fn refuse_repetition(paths: &Paths, member: &Member) -> anyhow::Result<()> {
     report.lines().for_each(|line| eprintln!("{}", plain(line.as_bytes())));
     bail!(
         "nothing was changed: this replica is restored already, as shown above. For another backup \
-         or other options, all replicas need another id, from `bftfs-certs new-id`"
+         or other options, all replicas need another id, from `bftfs-certs new-id`. Then give \
+         --signed-by the cluster-ID.toml that has the id shown above"
     )
 }
 
@@ -281,7 +282,7 @@ impl fmt::Display for Restored {
         self.admitted.clients.iter().try_for_each(|client| writeln!(f, "client     {client}"))?;
         writeln!(f, "{UNDONE}")?;
         let (also, option) = self.fingerprint.as_ref().map_or_else(Default::default, |it| {
-            (format!(", and the\n     fingerprint {it}"), " --fingerprint DIGITS")
+            (format!(", and the\n     fingerprint {it}"), " --fingerprint 'DIGITS'")
         });
         writeln!(
             f,
@@ -295,7 +296,8 @@ impl fmt::Display for Restored {
         writeln!(
             f,
             "  4. Send users the new cluster file. They run: bftfs-certs follow FILE{option}"
-        )
+        )?;
+        writeln!(f, "  5. Make further backups in a new place, and with a new key if they had one")
     }
 }
 

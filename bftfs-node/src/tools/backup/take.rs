@@ -161,7 +161,7 @@ pub(super) fn previous(dir: &Directory, file: &ClusterFile) -> anyhow::Result<Op
     };
     ensure!(
         previous.as_ref().is_none_or(|previous| previous.cluster == file.id),
-        "{} has the backups of another cluster, or of this one before `bftfs-certs new-id`: use a \
+        "{} has the backups of another cluster, or of this one before a restore or a new id: use a \
          new directory, or a new prefix in a bucket",
         dir.folders.shown
     );

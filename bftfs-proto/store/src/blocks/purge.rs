@@ -32,6 +32,8 @@ pub enum Leftover {
     Undeleted,
     /// Old segments of the journal.
     Journal,
+    /// Data that a restore has moved aside.
+    FormerData,
 }
 
 /// The progress of the last purge of a store.

@@ -206,7 +206,9 @@ fn each_step_of_a_restore_can_be_repeated_until_the_replica_has_run() -> Result<
         fails "$(grep ^state east.said)" restore east
         certs east prepare-restore; sha256sum -c before
 
-        for it in $all; do start $it; done; admin east list; back_up later; stop
+        for it in $all; do start $it; done; admin east list; back_up later
+        purge() { ./node purge --socket east/data/status.sock; }
+        fails 'left: before-restore' purge; mv $old former; purge; stop
         fails 'no restore is prepared' restore east
         fails 'already started' node east restore --from b.toml --signed-by east/cluster-$first.toml
 
@@ -225,7 +227,8 @@ fn a_joint_cluster_gets_new_keys_once_however_often_it_asks() -> Result<()> {
         stop; ./node export --out archive --cluster east/cluster.toml --data east/data
         fails 'Found the cluster again' ./node format $(of east replica) --data new --import archive
 
-        cp east/cluster.toml copy.toml; sha256sum <west/client.key >west.sum; rm -r east north south
+        cp east/cluster.toml copy.toml; sha256sum <west/client.key >west.sum
+        mv south/south.member stale; rm -r east north south
         fails 'your own copy' certs east prepare-restore
         new() { certs $1 prepare-restore --new-keys --cluster copy.toml "${@:2}"; }
         fails 'gives --new-keys --founder' new east
@@ -237,6 +240,7 @@ fn a_joint_cluster_gets_new_keys_once_however_often_it_asks() -> Result<()> {
         keys; sha256sum */*.{key,member} >before
         sha256sum -c west.sum <west/former-keys-1/client.key
         fails 'name the new member files' certs east prepare-restore
+        fails 'has a former key' certs east prepare-restore stale {east,north,west}/*.member
         # West is given a wrong file at first.
         certs other member east --address 127.0.0.9
         certs west prepare-restore {other,north,south,west}/*.member; rm -r other
@@ -284,11 +288,26 @@ fn a_restore_that_was_given_up_lends_no_keys_to_the_next_one() -> Result<()> {
         echo bucket | tee m1/ca.{crt,pem} >m1/replica.env; keys; ls m1/ca.{crt,pem} m1/replica.env
         # A service that is restarted meanwhile ends nothing.
         node m1 run && exit 1
-        [[ $(keys) == *'remove m1/restoring.toml'* ]]
+        [[ $(keys) == *'Only if all organisations'*'remove m1/restoring.toml'* ]]
 
         mv m1/former-keys-1/* m1; cp m1/replica.key stolen; start m1
         until [[ -S m1/data/status.sock ]]; do kill -0 $!; sleep 0.1; done; stop
         keys; fails differ cmp stolen m1/replica.key
+    ")
+}
+
+#[test]
+fn new_keys_spare_a_users_key_and_give_one_id_whatever_the_age_of_the_copy() -> Result<()> {
+    run(r"
+        for it in 1 2 3 4; do certs m$it member m$it --address 127.0.0.$it; done
+        for it in 1 2 3 4; do certs m$it found --name test */*.member; done
+        certs m2 new-id; rm m2/restoring.toml
+        certs laptop request m1; cp m1/client.key user.key; own='--administrator laptop/client.crt'
+        for it in 1 2 3 4; do
+            certs m$it prepare-restore --new-keys --founder m$it --address 127.0.0.$it $own; own=
+        done
+        for it in 1 2; do certs m$it prepare-restore */*.member; done
+        cmp user.key m1/client.key; cmp m{1,2}/cluster.toml
     ")
 }
 
@@ -299,9 +318,10 @@ fn a_restore_leaves_the_operators_files_in_the_data_directory() -> Result<()> {
         r=ca/replica-0; new_disk $r; node $r format; start $r
         admin ca/client-admin list; back_up $r; stop
         mv backups $r/data; install -d $r/data/cold; chown -R 900 $r/data/{backups,cold}
+        own=($r/data/{backup-key-2027.toml,store.toml,identity.age}); touch ${own[@]}
         certs ca prepare-restore; cp ca/restoring.toml $r
         node $r restore --from $r/data/backups --cold $PWD/$r/data/cold
-        ls $r/data/{backups/packs,cold,before-restore-*/identity}
+        ls $r/data/{backups/packs,cold,before-restore-*/identity} ${own[@]}
     ")
 }
 
