@@ -264,14 +264,16 @@ fn a_client_cannot_keep_its_request_from_the_primary_by_filling_its_quota_there(
         let scene = &mut Scene::new(true);
         let net = &mut scene.net;
         let mut rogue = Rogue::new(net);
-        // The first ones are proposed, and after that all need offers.
-        for count in [1, CLIENT_PENDING_REQUESTS_MAX] {
-            for _ in 0..count {
-                let request = rogue.junk(net, 1);
-                rogue.send(net, &[0], &request);
-            }
-            net.run(100 * MILLI);
-        }
+        // Backups have to fetch the first, and after that all need offers.
+        let first = rogue.junk(net, 1);
+        rogue.send(net, &[0], &first);
+        net.run(100 * MILLI);
+        let junk = Vec::from_iter((0..CLIENT_PENDING_REQUESTS_MAX).map(|_| rogue.junk(net, 1)));
+        junk.iter().for_each(|it| rogue.send(net, &[0], it));
+        // A faulty backup offers them to the primary alone.
+        let digests = Vec::from_iter(junk.iter().map(|it| it.digest(&net.cluster.id)));
+        digests.chunks(256).for_each(|it| net.say(Machine(3), Machine(0), offers(USER, it)));
+        net.run(100 * MILLI);
         let waiting = net.hosts[0].replica.status().waiting;
         assert_eq!(waiting, CLIENT_PENDING_REQUESTS_MAX, "the setup");
         let request = rogue.next(net, write(scene.log, 0, bytes));
