@@ -105,9 +105,9 @@ fn durable_entries(log: &Log, last: Ino, among: usize) -> Vec<&Entry> {
 }
 
 impl WriteBehind {
-    /// How often changes in the log were lost.
-    pub(crate) const fn log_losses(&self) -> u64 {
-        self.lost.of_log
+    /// Grows whenever changes of this file are lost, or any in the log.
+    pub(crate) fn losses_around(&mut self, ino: Ino) -> u64 {
+        self.lost.of_log + self.losses(ino)
     }
 
     /// Whether this request is a change from a session that the replicas have closed. It should be

@@ -224,6 +224,13 @@ fn the_root_of_a_confined_client_may_be_retained() {
     put(&mut rig, file, &[(0, "first")]);
     assert_eq!(rig.call(0, write(file, 0, "again")), Err(Errno::EPERM));
 
+    let opening = rig.start_open(0, Operation::Tmpfile { parent: ROOT, mode: 0o644 });
+    let linked = rig.opened(0, opening);
+    rig.call(0, plain(Operation::Link { ino: linked.ino, parent: ROOT, name: "2".into() }))
+        .unwrap();
+    put(&mut rig, linked, &[(0, "first")]);
+    assert_eq!(rig.call(0, write(linked, 0, "again")), Err(Errno::EPERM));
+
     let record = RegisteredClient { rule: Some(Rule::default()), ..RegisteredClient::default() };
     assert_eq!(rig.administer(Operation::SetClient { client: ClientId(1), record }), DONE);
     rig.create(0, ROOT, "in the wider root");

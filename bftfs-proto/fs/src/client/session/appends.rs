@@ -104,6 +104,8 @@ impl Step<'_> {
         if let Some(stale_nanos) = self.behind.appends.batching
             && (found.size, found.ctime) == (0, found.btime)
             && !self.behind.owns(found.ino)
+            // Such a file is retained only from its link on, so its answer would prove nothing.
+            && !matches!(call.operation, Operation::Tmpfile { parent: ROOT, .. })
             && let Some(file) = self.session.files.open.get_mut(&found.ino)
             && file.made_in.is_none()
         {

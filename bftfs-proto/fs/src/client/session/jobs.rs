@@ -96,8 +96,8 @@ pub(super) struct Writer {
     pub(super) lost_locks: u64,
     /// How often the client had lost changes of any file.
     pub(super) all_losses: u64,
-    /// How often it had lost changes in the log.
-    pub(super) log_losses: u64,
+    /// The count of the losses on which this file may depend.
+    pub(super) losses_around: u64,
 }
 
 #[derive(Debug)]

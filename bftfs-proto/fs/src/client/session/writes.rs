@@ -65,8 +65,9 @@ impl Step<'_> {
         let handle = self.session.files.handles.get(&open)?;
         job.call.credentials = handle.who.clone();
         let (ino, reported, lost_locks) = (handle.ino, handle.reported, handle.lost_locks);
-        let (all_losses, log_losses) = (self.behind.losses(ROOT), self.behind.log_losses());
-        Some(Writer { open, ino, reported, lost_locks, all_losses, log_losses })
+        let (all_losses, losses_around) =
+            (self.behind.losses(ROOT), self.behind.losses_around(ino));
+        Some(Writer { open, ino, reported, lost_locks, all_losses, losses_around })
     }
 
     pub(super) fn start_change(
@@ -231,7 +232,8 @@ impl Step<'_> {
         let handle = files.handles.get_mut(&writer.open);
         let reported = handle.as_ref().map_or(writer.reported, |handle| handle.reported);
         let reported = if response.is_some() { reported.max(writer.reported) } else { reported };
-        let has_lost = reported < losses || self.behind.log_losses() != writer.log_losses;
+        let has_lost =
+            reported < losses || self.behind.losses_around(writer.ino) != writer.losses_around;
         let has_error = response.is_none() && handle.as_ref().is_some_and(|it| it.has_error);
         if has_lost || has_error {
             result = IO_ERROR;
