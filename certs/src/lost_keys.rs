@@ -112,7 +112,8 @@ pub fn found(
     days: u32,
 ) -> Result<(), CertsError> {
     for path in members {
-        if former.principal(&Founder::load(path)?.replica).is_some() {
+        let key = Founder::load(path)?.replica;
+        if former.principal(&key).is_some() || former.members.owner_of_former(&key).is_some() {
             let why = "has a former key: its organisation must run `bftfs-certs prepare-restore \
                        --new-keys` too, and hand out the new file";
             return Err(CertsError::unusable(path, why));
@@ -120,7 +121,7 @@ pub fn found(
     }
     let mut founding = Founding::named(&former.name);
     founding.durability = former.durability;
-    // The id has the level. That of `former` differs between copies from before and after a restore.
+    // The id has the level, and that of `former` differs before and after an earlier restore.
     founding.level = Some(Feature::Restores.level());
     founding.capacity_bytes = former.capacity_bytes;
     founding.capacity_inodes = former.capacity_inodes;

@@ -482,8 +482,15 @@ impl Driver {
             let removed_files = files.iter().map(|ino| ino.0).collect();
             let (store, stored_seq) = self.blocks.purge_report();
             let is_journal_purged = self.journal.is_purged();
-            report.purge =
-                Some(Purging { removed_files, has_garbage, stored_seq, store, is_journal_purged });
+            let data = std::path::absolute(&self.data).unwrap_or_default().display().to_string();
+            report.purge = Some(Purging {
+                removed_files,
+                has_garbage,
+                stored_seq,
+                store,
+                is_journal_purged,
+                data,
+            });
         }
         // The operator may have left.
         let _ = order.report.send(report);

@@ -131,7 +131,9 @@ pub(crate) fn run(socket: &Path, as_json: bool) -> anyhow::Result<ExitCode> {
         cold.unknown.error = Some("the bucket does not list its objects".into());
         cold.unknown.is_refused = false;
     }
-    let former = former_data::count_aside(&socket.with_file_name("."));
+    // A replica in a container knows its directory by another path.
+    let places = [Path::new(&now.purge.data), &socket.with_file_name(".")];
+    let former = places.map(former_data::count_aside).into_iter().fold(0, u64::max);
     now.purge.store.left.insert(Leftover::FormerData, former);
     Ok(report(&now, is_done(&now), &open, as_json))
 }
@@ -198,6 +200,8 @@ fn describe(what: Leftover) -> &'static str {
         Leftover::NoRoom => "packs whose live blocks have no room: free some on the disk",
         Leftover::Undeleted => "packs and objects that could not be deleted: see the log",
         Leftover::Journal => "old segments of the journal: see the log, and the free space",
-        Leftover::FormerData => "before-restore-* beside the socket, maybe last copies: remove it",
+        Leftover::FormerData => {
+            "before-restore-* in the data directory, maybe last copies: remove it"
+        }
     }
 }

@@ -122,6 +122,8 @@ pub struct Purging {
     pub store: bftfs_store::PurgeReport,
     /// No segment is left from before the last purge.
     pub is_journal_purged: bool,
+    /// The data directory.
+    pub data: String,
 }
 
 /// What the replicas have agreed on, as far as operators look at it.

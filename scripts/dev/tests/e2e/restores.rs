@@ -207,7 +207,7 @@ fn each_step_of_a_restore_can_be_repeated_until_the_replica_has_run() -> Result<
         certs east prepare-restore; sha256sum -c before
 
         for it in $all; do start $it; done; admin east list; back_up later
-        purge() { ./node purge --socket east/data/status.sock; }
+        ln -s east/data/status.sock .; purge() { ./node purge --socket status.sock; }
         fails 'left: before-restore' purge; mv $old former; purge; stop
         fails 'no restore is prepared' restore east
         fails 'already started' node east restore --from b.toml --signed-by east/cluster-$first.toml

@@ -202,8 +202,6 @@ impl<'a> Visit<'a> {
         let mut abandoned = json!(UNKNOWN);
         if state != State::Awaited || answers(&self.session, file, replica).is_err() {
             abandoned = self.prepare(replica, state)?;
-            let mark = self.checked_mark(replica);
-            File::create(&mark).with_context(|| format!("cannot create {}", mark.display()))?;
             self.give_key(replica)?;
         }
         self.tell(replica, "answers with its new key, and fetches the state");
@@ -244,7 +242,7 @@ impl<'a> Visit<'a> {
         }
         let Said::Condition(Condition { cold, .. }) = own else {
             if own == Said::Nothing {
-                self.require_earlier_check(replica, &all)?;
+                self.require_earlier_check(replica, state, &all)?;
                 eprintln!("replica {replica} does not tell whether it leaves objects in a bucket");
             }
             return Ok(json!(UNKNOWN));
@@ -270,7 +268,7 @@ impl<'a> Visit<'a> {
         }))
     }
 
-    /// Exists from when a round has allowed the wipe of this replica until it votes again.
+    /// Has the key that a round gave this replica when it had allowed the wipe. It may stay behind.
     fn checked_mark(&self, replica: ReplicaId) -> PathBuf {
         self.options.dir.join(format!("refresh.checked-{replica}"))
     }
@@ -279,13 +277,22 @@ impl<'a> Visit<'a> {
     fn require_earlier_check(
         &self,
         replica: ReplicaId,
+        state: State,
         others: &BTreeMap<ReplicaId, Said>,
     ) -> anyhow::Result<()> {
-        let encrypts = |said: &Said| matches!(said, Said::Condition(Condition { cold: Some(it), .. }) if it.are_encrypted);
+        let encrypts = |said: &Said| match said {
+            Said::Condition(it) => it.cold.is_some_and(|cold| cold.are_encrypted),
+            Said::Nothing | Said::CannotTell => false,
+        };
         let dir = self.options.dir.join("identities");
+        let key = match state {
+            State::Begun(key) => key,
+            State::Due | State::Awaited => self.agreed.file.replicas[replica.0 as usize].key,
+        };
+        let mark = fs::read(self.checked_mark(replica));
         ensure!(
             !(dir.exists() || others.values().any(encrypts))
-                || self.checked_mark(replica).exists()
+                || state != State::Due && mark.is_ok_and(|it| it == key.0)
                 || self.options.ignore == Some(replica.0),
             "replica {replica} does not tell whether it has encrypted cold packs, whose secret the \
              wipe would destroy. Start it, or finish the change of its key. Or copy its `identity` \
@@ -388,6 +395,8 @@ impl<'a> Visit<'a> {
         let mut next = self.agreed.file.clone();
         let known = next.replicas[replica.0 as usize];
         let new = replace_replica(dir, replica, None, *days)?;
+        let mark = self.checked_mark(replica);
+        fs::write(&mark, new.key.0).with_context(|| format!("cannot write {}", mark.display()))?;
         self.tell(replica, "has its host set up");
         let own = dir.join(Subject::Replica(replica).dir());
         let mut program = Command::new(run);

@@ -106,7 +106,8 @@ mod long {
             fs::copy(dir.join("replica-2/data/identity"), saved.join("south"))?;
             ensure!(stops(lab, "", &[])?.contains("has no copy") && keys(lab)? == first);
 
-            // A change by hand looks like an interrupted round.
+            // A change by hand looks like an interrupted round, whatever an earlier one has left.
+            fs::write(dir.join("office/refresh.checked-0"), [0; 32])?;
             let mut certs = command("bftfs-certs", None)?;
             ensure!(
                 certs.args(["replica", "0", "--dir"]).arg(dir.join("office")).status()?.success()
