@@ -318,7 +318,8 @@ fn a_restore_leaves_the_operators_files_in_the_data_directory() -> Result<()> {
         r=ca/replica-0; new_disk $r; node $r format; start $r
         admin ca/client-admin list; back_up $r; stop
         mv backups $r/data; install -d $r/data/cold; chown -R 900 $r/data/{backups,cold}
-        own=($r/data/{backup-key-2027.toml,store.toml,identity.age}); touch ${own[@]}
+        own=($r/data/{backup-key-2027.toml,store.toml,identity.age})
+        touch ${own[@]}; chown 900 ${own[@]}
         certs ca prepare-restore; cp ca/restoring.toml $r
         node $r restore --from $r/data/backups --cold $PWD/$r/data/cold
         ls $r/data/{backups/packs,cold,before-restore-*/identity} ${own[@]}
