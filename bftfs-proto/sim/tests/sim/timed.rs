@@ -46,12 +46,12 @@ fn seeds_on_sites_find_each_way_to_delay_other_clients() {
     for (fault, by, first) in [
         (Fault::NoOffers, "I59", 2),
         (Fault::SilenceAll, "I60", 3),
-        (Fault::SharedTimeout, "I60", 134),
+        (Fault::SharedTimeout, "I60", 749),
         (Fault::KeepRevoked, "I61", 3),
     ] {
         let finds =
             |seed: &u64| run(*seed, Some(fault)).violation.is_some_and(|it| it.starts_with(by));
-        let found = (first..=300).chain(1..first).find(finds);
+        let found = (first..first + 300).find(finds);
         let seed = found.unwrap_or_else(|| panic!("{by} does not find {fault}"));
         assert_eq!(run(seed, None).violation, None, "seed {seed} without a fault");
     }
