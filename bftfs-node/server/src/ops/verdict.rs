@@ -192,8 +192,10 @@ impl Facts {
     }
 
     fn recovery(&self) -> Option<&'static str> {
-        let most = (2 * self.recovering > self.seats.len()).then_some(STATE_LOST);
-        most.or(self.lacks_recovery_bounds.then_some(KEPT_FROM_VOTING))
+        if 2 * self.recovering > self.seats.len() {
+            return Some(STATE_LOST);
+        }
+        self.lacks_recovery_bounds.then_some(KEPT_FROM_VOTING)
     }
 
     fn advice(&self) -> Vec<(Health, String)> {
