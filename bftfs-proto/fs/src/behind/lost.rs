@@ -105,9 +105,9 @@ fn durable_entries(log: &Log, last: Ino, among: usize) -> Vec<&Entry> {
 }
 
 impl WriteBehind {
-    /// Grows whenever changes of this file are lost, or any in the log.
-    pub(crate) fn losses_around(&mut self, ino: Ino) -> u64 {
-        self.lost.of_log + self.losses(ino)
+    /// Grows whenever changes of this file are lost, or any in the log. No loss counts as seen.
+    pub(crate) fn losses_around(&self, ino: Ino) -> u64 {
+        self.lost.of_log + self.lost.counts.get(&ino).copied().unwrap_or(0)
     }
 
     /// Whether this request is a change from a session that the replicas have closed. It should be
