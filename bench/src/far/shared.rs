@@ -13,7 +13,7 @@ use crate::figure::{self, Figure, compare_quantities, timed};
 /// The sources and the compiler's temporary files are on the local disk.
 const BUILD: &str = r#"
     while :; do touch "$READER/other"; sleep 0.2; done &
-    trap 'kill $!' EXIT
+    trap "kill $!" EXIT
     mapfile -t folders < <(find "$SOURCE" -type d)
     find "$SOURCE" -name '*.c' -exec cc -O0 -w "${folders[@]/#/-I}" -c {} +
     cc -o lua ./*.o -lm
