@@ -45,7 +45,7 @@ pub(super) fn unmark(cluster: &Path) {
 
 /// Whether a replica has made this. Its operator may keep backups, keys or cold packs beside it.
 fn is_data(name: &str) -> bool {
-    let name = name.strip_suffix(".new").or(name.strip_suffix(".next")).unwrap_or(name);
+    let name = name.strip_suffix(".new").or_else(|| name.strip_suffix(".next")).unwrap_or(name);
     let is_hash = |it: &str| it.len() == 32 && it.bytes().all(|it| it.is_ascii_hexdigit());
     matches!(name, "identity" | "kept" | "journal" | "store" | "evidence" | "catalogs")
         || matches!(name, "parting" | "parting.toml" | "promises-ended" | "restored.txt")
