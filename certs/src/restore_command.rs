@@ -43,8 +43,8 @@ pub(crate) struct PrepareRestore {
     machine: Machine,
 }
 
-const LOST: &str =
-    "without the keys, add --new-keys, and --cluster with your own copy of that file";
+const LOST: &str = "Without the keys, give --new-keys, and --cluster with your own copy of that \
+                    file. In a joint cluster, also give --founder NAME --address ADDRESS";
 const AS_FOUNDER: &str = "--new-keys --founder NAME --address ADDRESS";
 
 impl PrepareRestore {
@@ -61,7 +61,7 @@ impl PrepareRestore {
                  --cluster. To begin again, remove {copy}"
             );
         }
-        if let Some(Restoring { former, .. }) = &begun {
+        if let Some(Restoring { former, .. }) = begun.as_ref().filter(|_| self.members.is_empty()) {
             println!("This goes on with a restore that has begun. Only if all organisations mean");
             println!("to begin another one, remove {} first.", former.path.display());
         }
@@ -69,7 +69,7 @@ impl PrepareRestore {
             begun.as_ref().map_or((NewKeys::None, false), |it| (it.keys, it.is_prepared));
         let former = begun.map(|it| it.former).or(given);
         let former = former.map_or_else(|| ClusterFile::load(&path), Ok);
-        let former = former.map_err(|why| anyhow::anyhow!("{why}. To restore {LOST}"))?;
+        let former = former.map_err(|why| anyhow::anyhow!("{why}. {LOST}"))?;
         let keys = match (self.new_keys, self.new_administrators) {
             (true, _) => NewKeys::All,
             (_, true) if kind != NewKeys::All => NewKeys::Administrators,
@@ -87,11 +87,7 @@ impl PrepareRestore {
             return Ok(());
         }
         let lacks_founder = former.is_joint() && (self.new_keys || self.new_administrators);
-        ensure!(
-            !lacks_founder,
-            "for new keys, each organisation gives {AS_FOUNDER}, even one that still has its keys. \
-             `bftfs-certs show` lists the founders and addresses"
-        );
+        ensure!(!lacks_founder, "for new keys, {}", how_to_get_keys(&former));
         ensure!(self.founder.is_none(), "a cluster of one owner has no --founder: leave that out");
         let is_founding = former.is_joint() && keys == NewKeys::All;
         if !self.members.is_empty() {
@@ -109,11 +105,30 @@ impl PrepareRestore {
         }
         print_steps(dir, keys, "")?;
         if keys == NewKeys::None {
-            let or = if former.is_joint() { "" } else { ", or only with --new-administrators" };
-            println!("If keys are lost, first repeat this command with --new-keys{or}");
+            print_if_keys_are_lost(dir, &former);
         }
         Ok(())
     }
+}
+
+fn print_if_keys_are_lost(dir: &Path, former: &ClusterFile) {
+    if !former.is_joint() {
+        let or = "or only with --new-administrators";
+        return println!("If keys are lost, first repeat this command with --new-keys, {or}");
+    }
+    if !dir.join("replica.key").exists() {
+        println!("WARNING: {} has no replica.key, and `restore` needs it.", dir.display());
+    }
+    println!("If any keys are lost, repeat this command first: {}", how_to_get_keys(former));
+}
+
+fn how_to_get_keys(joint: &ClusterFile) -> String {
+    let founders = Vec::from_iter(joint.clients.values().filter(|it| it.admin).map(|it| &it.name));
+    let addresses = Vec::from_iter(joint.replicas.iter().map(|it| it.address));
+    format!(
+        "each organisation gives {AS_FOUNDER}, even one that still has its keys. The founders \
+         were {founders:?}, and the replicas were at {addresses:?}"
+    )
 }
 
 /// Says what follows a new id. `option` is for `bftfs-node restore`.

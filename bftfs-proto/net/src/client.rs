@@ -118,8 +118,8 @@ impl fmt::Display for Readiness {
         if self.answered.is_empty() && !self.missing.iter().any(|(_, why)| is_refusal(why)) {
             f.write_str(
                 ". Firewalls must pass UDP, not TCP. If the replicas have other addresses now, ask \
-                 an administrator for a current cluster file. If the cluster was restored, see \
-                 docs/restore.md",
+                 an administrator for a current cluster file. If the cluster was restored, give \
+                 that file to `bftfs-certs follow`: see docs/restore.md",
             )?;
         }
         Ok(())

@@ -231,7 +231,9 @@ fn a_joint_cluster_gets_new_keys_once_however_often_it_asks() -> Result<()> {
         mv south/south.member stale; rm -r east north south
         fails 'your own copy' certs east prepare-restore
         new() { certs $1 prepare-restore --new-keys --cluster copy.toml "${@:2}"; }
-        fails 'gives --new-keys --founder' new east
+        fails 'gives --new-keys --founder' new east; fails '"north", "south"' new east
+        fails prepare-restore node east run
+        mkdir bare; cp copy.toml bare/cluster.toml; [[ $(certs bare prepare-restore) == *WARNING* ]]
         fails 'has no founder' new east --founder centre --address 127.0.0.1
         keys() {
             port=$PORT
