@@ -239,14 +239,13 @@ impl Pool {
         may_go: impl Fn(&Digest) -> bool,
     ) -> Option<Vec<Digest>> {
         let client = request.client;
-        let (count, bytes) = self.queues.get(&client).map_or((0, 0), |it| (it.count, it.bytes));
-        let mut bytes = (bytes + request.bytes()).saturating_sub(offers * PIPELINE_BYTES);
+        let (count, mut bytes) = self.charged(client, (1, request.bytes()), offers);
         let mut others = self.pending.iter().filter_map(|(_, digest)| {
             let body = self.get(digest).filter(|it| it.request.client == client)?;
             (!body.is_ready() && may_go(digest)).then(|| (*digest, body.request.bytes()))
         });
         let mut surplus = Vec::new();
-        while !is_within_quota(client, count + 1 - surplus.len(), bytes) {
+        while !is_within_quota(client, count - surplus.len(), bytes) {
             let (digest, freed) = others.next()?;
             surplus.push(digest);
             bytes = bytes.saturating_sub(freed);
@@ -255,9 +254,14 @@ impl Pool {
     }
 
     fn is_within_quota(&self, client: ClientId, more: (usize, usize), offers: usize) -> bool {
+        let (count, bytes) = self.charged(client, more, offers);
+        is_within_quota(client, count, bytes)
+    }
+
+    /// The requests and bytes that count against a client's quota, with so many `more`.
+    fn charged(&self, client: ClientId, more: (usize, usize), offers: usize) -> (usize, usize) {
         let (count, bytes) = self.queues.get(&client).map_or((0, 0), |it| (it.count, it.bytes));
-        let bytes = (bytes + more.1).saturating_sub(offers * PIPELINE_BYTES);
-        is_within_quota(client, count + more.0, bytes)
+        (count + more.0, (bytes + more.1).saturating_sub(offers * PIPELINE_BYTES))
     }
 
     /// Adds a request. `executed` is the last sequence number executed. If the request is already
