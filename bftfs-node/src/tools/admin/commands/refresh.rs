@@ -268,9 +268,15 @@ impl<'a> Visit<'a> {
         }))
     }
 
-    /// Has the key that a round gave this replica when it had allowed the wipe. It may stay behind.
+    /// Names the key that a round gave when it had allowed the wipe. It may stay behind.
     fn checked_mark(&self, replica: ReplicaId) -> PathBuf {
         self.options.dir.join(format!("refresh.checked-{replica}"))
+    }
+
+    /// The mark has the address too, because a move keeps the key and makes a replica awaited.
+    fn mark_of(&self, replica: ReplicaId, key: PublicKey) -> Vec<u8> {
+        let address = self.agreed.file.replicas[replica.0 as usize].address;
+        [&key.0, address.to_string().as_bytes()].concat()
     }
 
     /// A change by hand looks like an interrupted round, but nobody has looked for its secret.
@@ -292,7 +298,7 @@ impl<'a> Visit<'a> {
         let mark = fs::read(self.checked_mark(replica));
         ensure!(
             !(dir.exists() || others.values().any(encrypts))
-                || state != State::Due && mark.is_ok_and(|it| it == key.0)
+                || state != State::Due && mark.is_ok_and(|it| it == self.mark_of(replica, key))
                 || self.options.ignore == Some(replica.0),
             "replica {replica} does not tell whether it has encrypted cold packs, whose secret the \
              wipe would destroy. Start it, or finish the change of its key. Or copy its `identity` \
@@ -396,7 +402,8 @@ impl<'a> Visit<'a> {
         let known = next.replicas[replica.0 as usize];
         let new = replace_replica(dir, replica, None, *days)?;
         let mark = self.checked_mark(replica);
-        fs::write(&mark, new.key.0).with_context(|| format!("cannot write {}", mark.display()))?;
+        fs::write(&mark, self.mark_of(replica, new.key))
+            .with_context(|| format!("cannot write {}", mark.display()))?;
         self.tell(replica, "has its host set up");
         let own = dir.join(Subject::Replica(replica).dir());
         let mut program = Command::new(run);

@@ -7,11 +7,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use bftfs_dev::{MountMode, command, wait_until};
+use bftfs_dev::{MountMode, command, free_ports, wait_until};
 use bftfs_proto::config::CHECKPOINT_INTERVAL_SEQS;
 use serde_json::Value;
 
 use super::keys;
+use crate::admin::admin;
 use crate::lab::{Lab, with_cluster};
 use crate::timing::bound;
 
@@ -136,6 +137,15 @@ mod long {
 
             lab.cluster.refresh("", &["--most", "1", "--ignore", "1"])?;
             ensure!(keys(lab)?[1] != first[1], "the operator may give a secret up");
+
+            // A round's check does not cover the host to which the replica is then moved by hand.
+            stops(lab, "exit 1", &[])?;
+            let new = dir.join("office/replica-2/replica.crt").display().to_string();
+            let moved = format!("127.0.0.1:{}", free_ports(1)?);
+            let set = ["--timeout", "10", "replica", "set", "2", "--certificate", &new];
+            admin(lab, &[&set[..], &["--address", &moved, "--unchecked"]].concat())?;
+            let said = stops(lab, "exit 1", &[])?;
+            ensure!(said.contains("does not tell whether it has encrypted"), "{said}");
             Ok(())
         });
     }
