@@ -74,8 +74,9 @@ pub(super) fn set_aside(data: &Path, new: Digest) -> Result<()> {
     Ok(())
 }
 
-/// How many restores have left former data in this directory.
-pub(super) fn count_aside(data: &Path) -> u64 {
-    let names = fs::read_dir(data).into_iter().flatten().flatten().map(|it| it.file_name());
-    names.filter(|name| name.as_encoded_bytes().starts_with(ASIDE.as_bytes())).count() as u64
+/// How many restores have left former data in this directory, if it is a replica's and readable.
+pub(super) fn count_aside(data: &Path) -> Option<u64> {
+    let names: Vec<_> = fs::read_dir(data).ok()?.flatten().map(|it| it.file_name()).collect();
+    let aside = names.iter().filter(|name| name.as_encoded_bytes().starts_with(ASIDE.as_bytes()));
+    names.contains(&"identity".into()).then(|| aside.count() as u64)
 }

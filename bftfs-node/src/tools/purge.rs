@@ -133,8 +133,11 @@ pub(crate) fn run(socket: &Path, as_json: bool) -> anyhow::Result<ExitCode> {
     }
     // A replica in a container knows its directory by another path.
     let places = [Path::new(&now.purge.data), &socket.with_file_name(".")];
-    let former = places.map(former_data::count_aside).into_iter().fold(0, u64::max);
-    now.purge.store.left.insert(Leftover::FormerData, former);
+    let former = places.into_iter().filter_map(former_data::count_aside).max();
+    if former.is_none() {
+        eprintln!("not checked: before-restore-* in the data directory, which is not visible here");
+    }
+    now.purge.store.left.insert(Leftover::FormerData, former.unwrap_or(0));
     Ok(report(&now, is_done(&now), &open, as_json))
 }
 

@@ -208,7 +208,10 @@ fn each_step_of_a_restore_can_be_repeated_until_the_replica_has_run() -> Result<
 
         for it in $all; do start $it; done; admin east list; back_up later
         ln -s east/data/status.sock .; purge() { ./node purge --socket status.sock; }
-        fails 'left: before-restore' purge; mv $old former; purge; stop
+        fails 'left: before-restore' purge; ln east/data/status.sock alone.sock
+        unshare -m sh -c 'mount -t tmpfs none east/data; ./node purge --socket alone.sock' 2>said
+        grep 'not checked: before-restore' said
+        mv $old former; purge 2>said; [[ $(<said) != *before-restore* ]]; stop
         fails 'no restore is prepared' restore east
         fails 'already started' node east restore --from b.toml --signed-by east/cluster-$first.toml
 
