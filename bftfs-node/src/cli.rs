@@ -381,7 +381,7 @@ fn execute(command: Command) -> anyhow::Result<ExitCode> {
         Command::Format { which, import, cold, new_administrators } => {
             let (paths, id) = which.split()?;
             match import {
-                None => format::format(&paths, id, false)?,
+                None => former_data::format_unless_restoring(&paths, id)?,
                 Some(archive) => {
                     format::import_with(&paths, id, &archive, cold.as_deref(), new_administrators)?;
                     eprintln!("{} {UNSIGNED}", archive.display());
@@ -390,7 +390,8 @@ fn execute(command: Command) -> anyhow::Result<ExitCode> {
         }
         Command::Backup(options) => return backup::run(&options),
         Command::Restore { what, which } => {
-            let (paths, id) = which.split()?;
+            let cluster = which.cluster.clone();
+            let (paths, id) = which.split().map_err(|why| former_data::advised(&cluster, why))?;
             backup::run_restore(&paths, id, &what)?;
         }
         Command::Lost { look: Look { which, json }, skip_refused } => {

@@ -6,6 +6,7 @@ use bftfs_net::cluster_file::ClusterFile;
 use bftfs_net::identity::Certificate;
 
 use crate::files::{self, PUBLIC};
+use crate::restoring::Restoring;
 use crate::{CertsError, former_cluster_path, joint};
 
 /// Replaces the file `cluster` with `restored`, and keeps the entry of the client with this
@@ -31,7 +32,10 @@ pub fn follow(
         return Ok(false);
     }
     if former_cluster_path(dir, &new.id).exists() {
-        return Err(refuse("has an id that this machine has left: ask for the present file"));
+        let begun = Restoring::load(cluster)?.filter(|it| it.former.id == new.id);
+        let advice = begun.and_then(|it| it.way_back());
+        let advice = advice.as_deref().unwrap_or("Ask for the present file");
+        return Err(refuse(&format!("has an id that this machine has left. {advice}")));
     }
     let (hosts, key) = (new.hosts(), Certificate::load(certificate)?.key);
     let old = old.with_entry(certificate, key);

@@ -91,7 +91,11 @@ impl PrepareRestore {
         ensure!(self.founder.is_none(), "a cluster of one owner has no --founder: leave that out");
         let is_founding = former.is_joint() && keys == NewKeys::All;
         if !self.members.is_empty() {
-            ensure!(is_founding, "member files are for a joint cluster, after {AS_FOUNDER}");
+            ensure!(
+                is_founding,
+                "nothing was changed: no restore waits for member files here. If the restored \
+                 cluster runs, all is done. Otherwise a joint cluster begins with {AS_FOUNDER}"
+            );
             lost_keys::found(dir, &former, &self.members, *days)?;
         } else if is_prepared && keys == kind {
             println!("This restore was prepared before, so nothing has changed.");
@@ -106,6 +110,9 @@ impl PrepareRestore {
         print_steps(dir, keys, "")?;
         if keys == NewKeys::None {
             print_if_keys_are_lost(dir, &former);
+        }
+        if !is_prepared && let Some(advice) = Restoring::load(&path)?.and_then(|it| it.way_back()) {
+            println!("{advice}");
         }
         Ok(())
     }

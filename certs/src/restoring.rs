@@ -63,6 +63,21 @@ impl Restoring {
         let is_prepared = ClusterFile::load(cluster).is_ok_and(|it| it.id != former.id);
         Ok(Some(Self { former, keys, is_prepared }))
     }
+
+    /// Advice for an organisation that has only run a plain `prepare-restore`, perhaps by mistake.
+    #[must_use]
+    pub fn way_back(&self) -> Option<String> {
+        let mark = &self.former.path;
+        let kept = former_cluster_path(&mark.with_file_name(""), &self.former.id);
+        let is_plain = self.is_prepared && self.keys == NewKeys::None && self.former.is_joint();
+        (is_plain && kept.exists()).then(|| {
+            let (kept, mark) = (kept.display(), mark.display());
+            format!(
+                "A restore has begun here. If that was a mistake, rename {kept} to cluster.toml, \
+                 and remove {mark}"
+            )
+        })
+    }
 }
 
 /// The two copies of a cluster file that is about to be replaced.

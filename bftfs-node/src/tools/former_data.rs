@@ -1,10 +1,10 @@
-//! What a restore finds in the data directory.
+//! What a restore finds in the data directory, and what other commands find of a restore.
 
 use std::fs;
 use std::path::Path;
 
-use anyhow::{Context as _, Result, ensure};
-use bftfs_certs::restoring;
+use anyhow::{Context as _, Result, anyhow, ensure};
+use bftfs_certs::restoring::{self, NewKeys, Restoring};
 use bftfs_node_server::startup::{Member, Paths};
 use bftfs_proto::Digest;
 use bftfs_proto::types::ReplicaId;
@@ -25,12 +25,52 @@ pub(super) fn cluster_of(data: &Path) -> Option<Digest> {
 
 /// Ends the restore of a replica that is about to run, whether it was done or given up.
 pub(crate) fn finish_restore(paths: &Paths, me: ReplicaId) {
-    let is_own = |member: Member| Some(member.file.id) == cluster_of(&paths.data);
-    if paths.cluster.with_file_name(restoring::FILE).exists()
-        && Member::load(paths, me).is_ok_and(is_own)
-    {
-        unmark(&paths.cluster);
+    if !paths.cluster.with_file_name(restoring::FILE).exists() {
+        return;
     }
+    let id = cluster_of(&paths.data);
+    if Member::load(paths, me).is_ok_and(|member| Some(member.file.id) == id) {
+        unmark(&paths.cluster);
+    } else if let Some(advice) =
+        prepared(paths).filter(|it| Some(it.former.id) == id).and_then(|it| it.way_back())
+    {
+        eprintln!("{advice}");
+    }
+}
+
+/// Names the next step if a machine's files cannot be used because a restore is half prepared.
+pub(crate) fn advised(cluster: &Path, why: anyhow::Error) -> anyhow::Error {
+    match Restoring::load(cluster) {
+        Ok(Some(Restoring { is_prepared: false, .. })) => anyhow!(
+            "this restore is not fully prepared: repeat `bftfs-certs prepare-restore`. After new \
+             keys in a joint cluster, give it the new member files of all"
+        ),
+        _ => why,
+    }
+}
+
+fn prepared(paths: &Paths) -> Option<Restoring> {
+    Restoring::load(&paths.cluster).ok()?.filter(|it| it.is_prepared)
+}
+
+/// Creates an empty replica, unless it has new keys for a restore. Without new keys the mark can be
+/// that of `new-id`, with which a cluster may begin empty.
+pub(crate) fn format_unless_restoring(paths: &Paths, me: ReplicaId) -> Result<()> {
+    let begun = prepared(paths);
+    ensure!(
+        begun.as_ref().is_none_or(|it| it.keys == NewKeys::None),
+        "nothing was changed: a restore is prepared here, so run `bftfs-node restore`. If all \
+         replicas are to begin empty, first remove {}",
+        paths.cluster.with_file_name(restoring::FILE).display()
+    );
+    super::format::format(paths, me, false)?;
+    if begun.is_some() {
+        eprintln!(
+            "This replica begins empty. If the others restore a backup, move its data away, and \
+             run `bftfs-node recover`"
+        );
+    }
+    Ok(())
 }
 
 /// Notes that the cluster of this file runs, so that the next restore begins anew.

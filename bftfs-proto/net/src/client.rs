@@ -27,6 +27,7 @@ use crate::counters::CounterReport;
 use crate::identity::{Identity, IdentityError};
 use crate::links::closed::{REVOKED, STRANGER, WRONG_ID};
 use crate::links::{Event, Events, Links, LinksError};
+use crate::version::OTHER_ID;
 
 /// Inputs that are handled before outputs are sent, so that messages are sent in batches.
 const INPUTS_MAX: usize = 64;
@@ -120,6 +121,10 @@ impl fmt::Display for Readiness {
                 ". Firewalls must pass UDP, not TCP. If the replicas have other addresses now, ask \
                  an administrator for a current cluster file. If the cluster was restored, give \
                  that file to `bftfs-certs follow`: see docs/restore.md",
+            )?;
+        } else if self.missing.iter().any(|(_, why)| why.contains(OTHER_ID)) {
+            f.write_str(
+                ". If the cluster was restored, give its new file to `bftfs-certs follow`",
             )?;
         }
         Ok(())

@@ -225,6 +225,28 @@ fn each_step_of_a_restore_can_be_repeated_until_the_replica_has_run() -> Result<
 }
 
 #[test]
+fn whoever_is_out_of_step_with_a_restore_is_told_the_way_back() -> Result<()> {
+    let script = r#"
+        print=$(certs east show | sed -n 's/^fingerprint //p' | tr ' ' -); stop; cp -a west late
+        certs north prepare-restore >said
+        kept=$(grep -oP 'a mistake, rename \K\S+' said)
+        fails "rename $kept" node north run
+        fails "rename $kept" certs north follow east/cluster.toml --fingerprint $print
+        mv $kept north/cluster.toml; rm "$(grep -oP 'and remove \K.*' said)"
+        for it in east north south; do start $it; done; admin north list; stop
+
+        for it in east north south; do
+            certs $it prepare-restore; node $it restore --from b.toml; start $it
+        done
+        start west; admin east list
+        fails 'its new file to `bftfs-certs follow`' ./node admin $(of late client) list
+        certs late prepare-restore; new_disk late; node late format 2>said
+        grep 'bftfs-node recover' said
+    "#;
+    run(&format!("{BACKED_UP}{script}"))
+}
+
+#[test]
 fn a_joint_cluster_gets_new_keys_once_however_often_it_asks() -> Result<()> {
     let script = r#"
         stop; ./node export --out archive --cluster east/cluster.toml --data east/data
@@ -245,6 +267,7 @@ fn a_joint_cluster_gets_new_keys_once_however_often_it_asks() -> Result<()> {
         keys; sha256sum */*.{key,member} >before
         sha256sum -c west.sum <west/former-keys-1/client.key
         fails 'name the new member files' certs east prepare-restore
+        fails 'new member files of all' node east restore --from b.toml
         fails 'has a former key' certs east prepare-restore stale {east,north,west}/*.member
         # West is given a wrong file at first.
         certs other member east --address 127.0.0.9
@@ -256,9 +279,11 @@ fn a_joint_cluster_gets_new_keys_once_however_often_it_asks() -> Result<()> {
         [[ $(<said) == *'bftfs-node restore'* && $(<said) != *format* ]]
         certs east show | grep "$((7 << 30)) bytes"
         for it in east north south; do new_disk $it; done
+        fails 'run `bftfs-node restore`' node east format
         for it in $all; do node $it restore --from b.toml 2>>warned >$it.said; start $it; done
         cmp {east,west}.said; [[ $(<warned) != *WARN* ]]
         agree east west capacity --bytes 5G
+        fails 'all is done' certs east prepare-restore */*.member
     "#;
     run(&format!("{BACKED_UP}{script}"))
 }
