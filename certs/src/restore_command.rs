@@ -94,7 +94,8 @@ impl PrepareRestore {
             ensure!(
                 is_founding,
                 "nothing was changed: no restore waits for member files here. If the restored \
-                 cluster runs, all is done. Otherwise a joint cluster begins with {AS_FOUNDER}"
+                 cluster runs, and all have the same fingerprint, all is done. To begin another \
+                 restore, a joint cluster gives {AS_FOUNDER}"
             );
             lost_keys::found(dir, &former, &self.members, *days)?;
         } else if is_prepared && keys == kind {

@@ -64,17 +64,22 @@ impl Restoring {
         Ok(Some(Self { former, keys, is_prepared }))
     }
 
-    /// Advice for an organisation that has only run a plain `prepare-restore`, perhaps by mistake.
+    /// Advice for whoever has prepared this restore with the former keys, perhaps by mistake.
     #[must_use]
     pub fn way_back(&self) -> Option<String> {
-        let mark = &self.former.path;
+        let (mark, cluster) = (&self.former.path, self.former.path.with_file_name("cluster.toml"));
         let kept = former_cluster_path(&mark.with_file_name(""), &self.former.id);
-        let is_plain = self.is_prepared && self.keys == NewKeys::None && self.former.is_joint();
-        (is_plain && kept.exists()).then(|| {
-            let (kept, mark) = (kept.display(), mark.display());
+        // An owner's directory has more copies of the cluster file.
+        let steps = if self.former.is_joint() {
+            let (kept, cluster, mark) = (kept.display(), cluster.display(), mark.display());
+            format!("rename {kept} to {cluster}, and remove {mark}. If `restore` has run, ")
+        } else {
+            String::new()
+        };
+        (self.is_prepared && self.keys == NewKeys::None && kept.exists()).then(|| {
             format!(
-                "A restore has begun here. If that was a mistake, rename {kept} to cluster.toml, \
-                 and remove {mark}"
+                "A restore has begun here. If that was a mistake, {steps}see \"Give up a restore\" \
+                 in docs/restore.md"
             )
         })
     }

@@ -38,12 +38,12 @@ pub(crate) fn finish_restore(paths: &Paths, me: ReplicaId) {
     }
 }
 
-/// Names the next step if a machine's files cannot be used because a restore is half prepared.
+/// Adds the next step to an error in the files of an organisation that has new keys.
 pub(crate) fn advised(cluster: &Path, why: anyhow::Error) -> anyhow::Error {
     match Restoring::load(cluster) {
-        Ok(Some(Restoring { is_prepared: false, .. })) => anyhow!(
-            "this restore is not fully prepared: repeat `bftfs-certs prepare-restore`. After new \
-             keys in a joint cluster, give it the new member files of all"
+        Ok(Some(Restoring { is_prepared: false, former, .. })) if former.is_joint() => anyhow!(
+            "{why:#}\nAfter --new-keys, `bftfs-certs prepare-restore` needs a second run, with the \
+             new member files of all"
         ),
         _ => why,
     }
@@ -66,7 +66,8 @@ pub(crate) fn format_unless_restoring(paths: &Paths, me: ReplicaId) -> Result<()
     super::format::format(paths, me, false)?;
     if begun.is_some() {
         eprintln!(
-            "This replica begins empty. If the others restore a backup, move its data away, and \
+            "This replica begins empty. If it was to be restored, all replicas need another id, \
+             from `bftfs-certs new-id`. But if all others are restored, move its data away, and \
              run `bftfs-node recover`"
         );
     }

@@ -116,15 +116,19 @@ impl fmt::Display for Readiness {
         write!(f, "; a quorum of {} is needed", self.quorum)?;
         let is_refusal =
             |why: &str| [STRANGER, REVOKED, WRONG_ID].iter().any(|it| why.contains(it));
-        if self.answered.is_empty() && !self.missing.iter().any(|(_, why)| is_refusal(why)) {
+        let is_unheard =
+            self.answered.is_empty() && !self.missing.iter().any(|(_, why)| is_refusal(why));
+        if is_unheard {
             f.write_str(
                 ". Firewalls must pass UDP, not TCP. If the replicas have other addresses now, ask \
-                 an administrator for a current cluster file. If the cluster was restored, give \
-                 that file to `bftfs-certs follow`: see docs/restore.md",
+                 an administrator for a current cluster file",
             )?;
-        } else if self.missing.iter().any(|(_, why)| why.contains(OTHER_ID)) {
+        }
+        let others = self.missing.iter().filter(|(_, why)| why.contains(OTHER_ID)).count();
+        if is_unheard || others >= self.quorum {
             f.write_str(
-                ". If the cluster was restored, give its new file to `bftfs-certs follow`",
+                ". If the cluster was restored, a user gives its new file to `bftfs-certs follow`, \
+                 and a replica's machine restores too: see docs/restore.md",
             )?;
         }
         Ok(())

@@ -232,14 +232,15 @@ fn whoever_is_out_of_step_with_a_restore_is_told_the_way_back() -> Result<()> {
         kept=$(grep -oP 'a mistake, rename \K\S+' said)
         fails "rename $kept" node north run
         fails "rename $kept" certs north follow east/cluster.toml --fingerprint $print
-        mv $kept north/cluster.toml; rm "$(grep -oP 'and remove \K.*' said)"
+        mv $kept "$(grep -oP 'rename \S+ to \K[^,]+' said)"
+        rm "$(grep -oP 'and remove \K\S+toml' said)"
         for it in east north south; do start $it; done; admin north list; stop
 
         for it in east north south; do
             certs $it prepare-restore; node $it restore --from b.toml; start $it
         done
         start west; admin east list
-        fails 'its new file to `bftfs-certs follow`' ./node admin $(of late client) list
+        fails "a replica's machine restores too" ./node admin $(of late client) list
         certs late prepare-restore; new_disk late; node late format 2>said
         grep 'bftfs-node recover' said
     "#;
@@ -267,7 +268,9 @@ fn a_joint_cluster_gets_new_keys_once_however_often_it_asks() -> Result<()> {
         keys; sha256sum */*.{key,member} >before
         sha256sum -c west.sum <west/former-keys-1/client.key
         fails 'name the new member files' certs east prepare-restore
-        fails 'new member files of all' node east restore --from b.toml
+        for words in 'new member files of all' east/replica.crt; do
+            fails "$words" node east restore --from b.toml
+        done
         fails 'has a former key' certs east prepare-restore stale {east,north,west}/*.member
         # West is given a wrong file at first.
         certs other member east --address 127.0.0.9
@@ -299,7 +302,8 @@ fn an_owner_prepares_each_restore_once_with_or_without_keys() -> Result<()> {
             rm -rf backups; owner capacity --bytes 1G; back_up $r; stop
             [[ -z $options ]] || rm ca/client-admin/client.key
             [[ $options != --new-keys ]] || rm ca/ca.key $r/replica.key
-            certs ca prepare-restore $options; fails differ cmp {ca,$r}/cluster.toml
+            certs ca prepare-restore $options >said; fails differ cmp {ca,$r}/cluster.toml
+            [[ -n $options ]] || grep 'Give up a restore' said
             sha256sum ca/{cluster.toml,ca.key,{client,replica}-*/*.key} >before
             certs ca prepare-restore $options; certs ca prepare-restore; sha256sum -c before
             cp ca/replica-0/* ca/restoring.toml $r
