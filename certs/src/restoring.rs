@@ -8,7 +8,7 @@ use std::path::Path;
 use bftfs_net::cluster_file::ClusterFile;
 
 use crate::files::{self, PUBLIC, Planned};
-use crate::{CertsError, former_cluster_path};
+use crate::{CertsError, cluster_path, former_cluster_path};
 
 /// The name of that copy, beside the cluster file.
 pub const FILE: &str = "restoring.toml";
@@ -67,8 +67,8 @@ impl Restoring {
     /// Advice for whoever has prepared this restore with the former keys, perhaps by mistake.
     #[must_use]
     pub fn way_back(&self) -> Option<String> {
-        let (mark, cluster) = (&self.former.path, self.former.path.with_file_name("cluster.toml"));
-        let kept = former_cluster_path(&mark.with_file_name(""), &self.former.id);
+        let (mark, dir) = (&self.former.path, self.former.path.with_file_name(""));
+        let (kept, cluster) = (former_cluster_path(&dir, &self.former.id), cluster_path(&dir));
         // An owner's directory has more copies of the cluster file.
         let steps = if self.former.is_joint() {
             let (kept, cluster, mark) = (kept.display(), cluster.display(), mark.display());
