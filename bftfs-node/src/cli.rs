@@ -29,7 +29,7 @@ use crate::tools::admin::commands::refresh::{Refresh, refresh};
 use crate::tools::backup::{self, Backup, Restore};
 use crate::tools::copy_pack::{self, CopyPack};
 use crate::tools::salvage::{self, Wanted};
-use crate::tools::{evidence, export, format, former_data, inspect, purge, scrub, status};
+use crate::tools::{evidence, export, format, inspect, purge, restore_mark, scrub, status};
 
 /// The default log filter; `RUST_LOG` overrides it.
 const LOG: &str = "info,quinn=warn,quinn_proto=warn,quinn_udp=error,fjall=error,lsm_tree=error,\
@@ -381,7 +381,7 @@ fn execute(command: Command) -> anyhow::Result<ExitCode> {
         Command::Format { which, import, cold, new_administrators } => {
             let (paths, id) = which.split()?;
             match import {
-                None => former_data::format_unless_restoring(&paths, id)?,
+                None => restore_mark::format_unless_restoring(&paths, id)?,
                 Some(archive) => {
                     format::import_with(&paths, id, &archive, cold.as_deref(), new_administrators)?;
                     eprintln!("{} {UNSIGNED}", archive.display());
@@ -391,7 +391,7 @@ fn execute(command: Command) -> anyhow::Result<ExitCode> {
         Command::Backup(options) => return backup::run(&options),
         Command::Restore { what, which } => {
             let cluster = which.cluster.clone();
-            let (paths, id) = which.split().map_err(|why| former_data::advised(&cluster, why))?;
+            let (paths, id) = which.split().map_err(|why| restore_mark::advised(&cluster, why))?;
             backup::run_restore(&paths, id, &what)?;
         }
         Command::Lost { look: Look { which, json }, skip_refused } => {
@@ -413,7 +413,7 @@ fn execute(command: Command) -> anyhow::Result<ExitCode> {
         }
         Command::Run { which, options } => {
             let (paths, id) = which.split()?;
-            former_data::finish_restore(&paths, id);
+            restore_mark::finish_restore(&paths, id);
             bftfs_node_server::run(&paths, id, options)?;
         }
         Command::Inspect(look) => inspect(&look)?,

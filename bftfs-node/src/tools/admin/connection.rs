@@ -62,7 +62,7 @@ impl Session {
         ensure!(readiness.is_ready(), "no quorum within {timeout:?}: {readiness}");
         if !file.is_joint() {
             // No replica runs in the owner's directory, to end a restore there.
-            crate::tools::former_data::unmark(cluster);
+            crate::tools::restore_mark::unmark(cluster);
         }
         let connection = Connection::new(&client, timeout, undelegated(timeout));
         Ok(Self { id, identity, file, client, connection, timeout })
