@@ -376,6 +376,14 @@ fn abort_on_panic() {
     }));
 }
 
+fn recover(which: Which) -> anyhow::Result<()> {
+    let (paths, id) = which.split()?;
+    format::format(&paths, id, true)?;
+    eprintln!("{} is ready. {RECOVERS}", paths.data.display());
+    restore_mark::warn_of_new_id(&paths);
+    Ok(())
+}
+
 fn execute(command: Command) -> anyhow::Result<ExitCode> {
     match command {
         Command::Format { which, import, cold, new_administrators } => {
@@ -406,11 +414,7 @@ fn execute(command: Command) -> anyhow::Result<ExitCode> {
             println!("{}", exported.describe(&out));
         }
         Command::CopyPack(options) => return copy_pack::run(&options),
-        Command::Recover(which) => {
-            let (paths, id) = which.split()?;
-            format::format(&paths, id, true)?;
-            eprintln!("{} is ready. {RECOVERS}", paths.data.display());
-        }
+        Command::Recover(which) => recover(which)?,
         Command::Run { which, options } => {
             let (paths, id) = which.split()?;
             restore_mark::finish_restore(&paths, id);

@@ -6,7 +6,7 @@ use bftfs_net::cluster_file::ClusterFile;
 use bftfs_net::identity::Certificate;
 
 use crate::files::{self, PUBLIC};
-use crate::restoring::Restoring;
+use crate::restoring::{GIVE_UP, Restoring};
 use crate::{CertsError, former_cluster_path, joint};
 
 /// Replaces the file `cluster` with `restored`, and keeps the entry of the client with this
@@ -33,8 +33,9 @@ pub fn follow(
     }
     if former_cluster_path(dir, &new.id).exists() {
         let begun = Restoring::load(cluster)?.filter(|it| it.former.id == new.id);
-        let advice = begun.and_then(|it| it.way_back());
-        let advice = advice.as_deref().unwrap_or("Ask for the present file");
+        let advice = begun.and_then(|it| it.way_back()).unwrap_or_else(|| {
+            format!("Ask for the present file. If the replicas still run with that id, {GIVE_UP}")
+        });
         return Err(refuse(&format!("has an id that this machine has left. {advice}")));
     }
     let (hosts, key) = (new.hosts(), Certificate::load(certificate)?.key);

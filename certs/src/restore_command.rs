@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::ensure;
-use bftfs_certs::restoring::{self, NewKeys, Restoring};
+use bftfs_certs::restoring::{self, GIVE_UP, NewKeys, Restoring};
 use bftfs_certs::{cluster_path, joint, lost_keys, renew_id};
 use bftfs_net::ClusterFile;
 use bftfs_net::hosts::{Host, Place};
@@ -84,6 +84,7 @@ impl PrepareRestore {
             println!("Hand {} to the other organisations. It is public", made.display());
             println!("Each of them runs this command too, even one that still has its keys");
             println!("With the new files of all, each runs: bftfs-certs prepare-restore FILE...");
+            print_where_former_keys_are(dir);
             return Ok(());
         }
         let lacks_founder = former.is_joint() && (self.new_keys || self.new_administrators);
@@ -111,12 +112,19 @@ impl PrepareRestore {
         print_steps(dir, keys, "")?;
         if keys == NewKeys::None {
             print_if_keys_are_lost(dir, &former);
+        } else if !is_founding {
+            print_where_former_keys_are(dir);
         }
         if !is_prepared && let Some(advice) = Restoring::load(&path)?.and_then(|it| it.way_back()) {
             println!("{advice}");
         }
         Ok(())
     }
+}
+
+fn print_where_former_keys_are(dir: &Path) {
+    println!("Any keys that were replaced are in {}/former-keys-N", dir.display());
+    println!("If this was a mistake, {GIVE_UP}");
 }
 
 fn print_if_keys_are_lost(dir: &Path, former: &ClusterFile) {

@@ -13,6 +13,9 @@ use crate::{CertsError, cluster_path, former_cluster_path};
 /// The name of that copy, beside the cluster file.
 pub const FILE: &str = "restoring.toml";
 
+/// Where the steps back to the former cluster are.
+pub const GIVE_UP: &str = "see \"Give up a restore\" in docs/restore.md";
+
 /// Which keys a restore replaces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NewKeys {
@@ -72,16 +75,13 @@ impl Restoring {
         // An owner's directory has more copies of the cluster file.
         let steps = if self.former.is_joint() {
             let (kept, cluster, mark) = (kept.display(), cluster.display(), mark.display());
-            format!("rename {kept} to {cluster}, and remove {mark}. If `restore` has run, ")
+            let restored = "If `restore` has succeeded since it began";
+            format!("rename {kept} to {cluster}, and remove {mark}. {restored}, ")
         } else {
             String::new()
         };
-        (self.is_prepared && self.keys == NewKeys::None && kept.exists()).then(|| {
-            format!(
-                "A restore has begun here. If that was a mistake, {steps}see \"Give up a restore\" \
-                 in docs/restore.md"
-            )
-        })
+        (self.is_prepared && self.keys == NewKeys::None && kept.exists())
+            .then(|| format!("A restore has begun here. If that was a mistake, {steps}{GIVE_UP}"))
     }
 }
 

@@ -54,12 +54,21 @@ pub(crate) fn format_unless_restoring(paths: &Paths, me: ReplicaId) -> Result<()
     super::format::format(paths, me, false)?;
     if begun.is_some() {
         eprintln!(
-            "This replica begins empty. If it was to be restored, all replicas need another id, \
-             from `bftfs-certs new-id`. But if all others are restored, move its data away, and \
-             run `bftfs-node recover`"
+            "This replica begins empty. If it was to be restored, let the others restore, move its \
+             data away, and run `bftfs-node recover`. If several begin empty, all need another id: \
+             whoever has not run `bftfs-certs prepare-restore` does so, then all run `bftfs-certs \
+             new-id`"
         );
     }
     Ok(())
+}
+
+/// Tells the operator of a replica that has just been made to recover, if its id is a new one.
+pub(crate) fn warn_of_new_id(paths: &Paths) {
+    if let Some(advice) = prepared(paths).and_then(|it| it.way_back()) {
+        eprintln!("This replica can only recover from replicas that have been restored. {advice}");
+        eprintln!("If you give the restore up, move this data away, and repeat this command");
+    }
 }
 
 /// Notes that the cluster of this file runs, so that the next restore begins anew.

@@ -127,8 +127,9 @@ impl fmt::Display for Readiness {
         let others = self.missing.iter().filter(|(_, why)| why.contains(OTHER_ID)).count();
         if is_unheard || others >= self.quorum {
             f.write_str(
-                ". If the cluster was restored, a user gives its new file to `bftfs-certs follow`, \
-                 and a replica's machine restores too: see docs/restore.md",
+                ". If the cluster was restored, a user gives its new file to `bftfs-certs follow`. \
+                 A replica's machine runs `bftfs-certs prepare-restore` instead: see \
+                 docs/restore.md",
             )?;
         }
         Ok(())

@@ -212,7 +212,7 @@ fn each_step_of_a_restore_can_be_repeated_until_the_replica_has_run() -> Result<
         unshare -m sh -c 'mount -t tmpfs none east/data; ./node purge --socket alone.sock' 2>said
         grep 'not checked: before-restore' said
         mv $old former; purge 2>said; [[ $(<said) != *before-restore* ]]; stop
-        fails 'no restore is prepared' restore east
+        fails 'no restore is prepared' restore east; fails 'all is done' restore east
         fails 'already started' node east restore --from b.toml --signed-by east/cluster-$first.toml
 
         # The next restore has another id, and the backup does not choose its file.
@@ -231,6 +231,9 @@ fn whoever_is_out_of_step_with_a_restore_is_told_the_way_back() -> Result<()> {
         certs north prepare-restore >said
         kept=$(grep -oP 'a mistake, rename \K\S+' said)
         fails "rename $kept" node north run
+        cp -a north lost; new_disk lost; node lost recover 2>&1 | grep 'a mistake, rename'
+        rm lost/restoring.toml
+        fails 'Give up a restore' certs lost follow east/cluster.toml --fingerprint $print
         fails "rename $kept" certs north follow east/cluster.toml --fingerprint $print
         mv $kept "$(grep -oP 'rename \S+ to \K[^,]+' said)"
         rm "$(grep -oP 'and remove \K\S+toml' said)"
@@ -240,7 +243,7 @@ fn whoever_is_out_of_step_with_a_restore_is_told_the_way_back() -> Result<()> {
             certs $it prepare-restore; node $it restore --from b.toml; start $it
         done
         start west; admin east list
-        fails "a replica's machine restores too" ./node admin $(of late client) list
+        fails "A replica's machine runs" ./node admin $(of late client) list
         certs late prepare-restore; new_disk late; node late format 2>said
         grep 'bftfs-node recover' said
     "#;
@@ -265,7 +268,7 @@ fn a_joint_cluster_gets_new_keys_once_however_often_it_asks() -> Result<()> {
             port=$PORT
             for it in $all; do new $it --founder $it --address 127.0.0.1:$((port++)); done
         }
-        keys; sha256sum */*.{key,member} >before
+        keys >said; grep 'west/former-keys-N' said; sha256sum */*.{key,member} >before
         sha256sum -c west.sum <west/former-keys-1/client.key
         fails 'name the new member files' certs east prepare-restore
         for words in 'new member files of all' east/replica.crt; do
@@ -303,7 +306,7 @@ fn an_owner_prepares_each_restore_once_with_or_without_keys() -> Result<()> {
             [[ -z $options ]] || rm ca/client-admin/client.key
             [[ $options != --new-keys ]] || rm ca/ca.key $r/replica.key
             certs ca prepare-restore $options >said; fails differ cmp {ca,$r}/cluster.toml
-            [[ -n $options ]] || grep 'Give up a restore' said
+            grep 'Give up a restore' said
             sha256sum ca/{cluster.toml,ca.key,{client,replica}-*/*.key} >before
             certs ca prepare-restore $options; certs ca prepare-restore; sha256sum -c before
             cp ca/replica-0/* ca/restoring.toml $r
