@@ -378,6 +378,7 @@ fn abort_on_panic() {
 
 fn recover(which: Which) -> anyhow::Result<()> {
     let (paths, id) = which.split()?;
+    restore_mark::require_data_back(&paths)?;
     format::format(&paths, id, true)?;
     eprintln!("{} is ready. {RECOVERS}", paths.data.display());
     restore_mark::warn_of_new_id(&paths);
@@ -417,6 +418,7 @@ fn execute(command: Command) -> anyhow::Result<ExitCode> {
         Command::Recover(which) => recover(which)?,
         Command::Run { which, options } => {
             let (paths, id) = which.split()?;
+            restore_mark::require_data_back(&paths)?;
             restore_mark::finish_restore(&paths, id);
             bftfs_node_server::run(&paths, id, options)?;
         }

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::ensure;
+use anyhow::{bail, ensure};
 use bftfs_certs::restoring::{self, GIVE_UP, NewKeys, Restoring};
 use bftfs_certs::{cluster_path, joint, lost_keys, renew_id};
 use bftfs_net::ClusterFile;
@@ -46,6 +46,10 @@ pub(crate) struct PrepareRestore {
 const LOST: &str = "Without the keys, give --new-keys, and --cluster with your own copy of that \
                     file. In a joint cluster, also give --founder NAME --address ADDRESS";
 const AS_FOUNDER: &str = "--new-keys --founder NAME --address ADDRESS";
+const OWNER_PREPARES: &str = "is not the owner's directory. If the owner has prepared a restore, \
+                              get its cluster.toml and restoring.toml. Otherwise the owner gives \
+                              --dir its own directory, or a new one with copies of cluster.toml \
+                              and ca.crt";
 
 impl PrepareRestore {
     pub(crate) fn run(self) -> anyhow::Result<()> {
@@ -101,6 +105,8 @@ impl PrepareRestore {
             lost_keys::found(dir, &former, &self.members, *days)?;
         } else if is_prepared && keys == kind {
             println!("This restore was prepared before, so nothing has changed.");
+        } else if !former.is_joint() && keys != NewKeys::All && is_of_a_member(dir) {
+            bail!("nothing was changed: {} {OWNER_PREPARES}", dir.display());
         } else if keys != NewKeys::None {
             ensure!(!is_founding, "this machine has new keys: name the new member files of all");
             lost_keys::rekey(dir, &former, keys, *days)?;
@@ -120,6 +126,13 @@ impl PrepareRestore {
         }
         Ok(())
     }
+}
+
+/// Whether this is a replica's or a client's directory. One owner's ids are random, so one that was
+/// made there would begin another restore.
+fn is_of_a_member(dir: &Path) -> bool {
+    ["replica.crt", "client.crt"].iter().any(|it| dir.join(it).exists())
+        && !dir.join("ca.key").exists()
 }
 
 fn print_where_former_keys_are(dir: &Path) {
@@ -156,6 +169,7 @@ pub(crate) fn print_steps(dir: &Path, keys: NewKeys, option: &str) -> anyhow::Re
         println!("fingerprint {}\n{COMPARE}.", joint::fingerprint(&file));
     } else if keys == NewKeys::All {
         println!("Copy {own}/replica-N/* and {copy} to /etc/bftfs of each replica N.");
+        println!("Keep the keys that are there: cp --backup=numbered does so.");
         println!("Each user needs a new {own}/client-NAME as its /etc/bftfs.");
     } else {
         println!("Copy {own}/cluster.toml and {copy} to /etc/bftfs of each replica.");

@@ -75,8 +75,7 @@ impl Restoring {
         // An owner's directory has more copies of the cluster file.
         let steps = if self.former.is_joint() {
             let (kept, cluster, mark) = (kept.display(), cluster.display(), mark.display());
-            let restored = "If `restore` has succeeded since it began";
-            format!("rename {kept} to {cluster}, and remove {mark}. {restored}, ")
+            format!("rename {kept} to {cluster}, and remove {mark}: ")
         } else {
             String::new()
         };

@@ -1,9 +1,10 @@
 //! What a restore finds in the data directory.
 
-use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
+use bftfs_certs::restoring::GIVE_UP;
 use bftfs_proto::Digest;
 use bftfs_store::disk::IdentityFile;
 use bftfs_store::{DataError, Owner, system};
@@ -29,16 +30,26 @@ fn is_data(name: &str) -> bool {
         || name.ends_with(".sock")
 }
 
+/// What a replica has made in this directory, with `identity` last.
+fn data_in(dir: &Path) -> io::Result<Vec<String>> {
+    let names = fs::read_dir(dir)?.map(|it| Ok(it?.file_name())).collect::<io::Result<Vec<_>>>()?;
+    let mut names = Vec::from_iter(names.into_iter().filter_map(|it| it.into_string().ok()));
+    names.retain(|name| is_data(name));
+    names.sort_by_cached_key(|name| (name == "identity", name.clone()));
+    Ok(names)
+}
+
+fn aside(data: &Path, cluster: Digest) -> PathBuf {
+    data.join(format!("{ASIDE}{cluster:?}"))
+}
+
 /// Moves the data of another cluster than `new` one level down, since `data` may be a mount point.
 pub(super) fn set_aside(data: &Path, new: Digest) -> Result<()> {
     let Some(old) = cluster_of(data).filter(|old| *old != new) else { return Ok(()) };
-    let (disk, aside) = (system::disk(data), data.join(format!("{ASIDE}{old:?}")));
+    let (disk, aside) = (system::disk(data), aside(data, old));
     let _lock = disk.lock().context("stop the replica, and repeat this command")?;
-    let mut names =
-        fs::read_dir(data)?.map(|it| Ok(it?.file_name())).collect::<Result<Vec<_>>>()?;
-    names.retain(|name| name.to_str().is_some_and(is_data));
-    // Until that has moved, a repeated command goes on here.
-    names.sort_by_key(|name| name == "identity");
+    // Until `identity` has moved, a repeated command goes on here.
+    let names = data_in(data)?;
     let failed = || format!("cannot move the former data to {}", aside.display());
     fs::create_dir_all(&aside).with_context(failed)?;
     for name in names {
@@ -48,6 +59,28 @@ pub(super) fn set_aside(data: &Path, new: Digest) -> Result<()> {
     }
     eprintln!("The former data is in {}, until you remove it", aside.display());
     Ok(())
+}
+
+/// Returns an error if a restore has moved data of this cluster, and it is not back yet.
+pub(super) fn refuse_if_aside(data: &Path, cluster: Digest) -> Result<()> {
+    let aside = aside(data, cluster);
+    let Some(moved) = data_in(&aside).ok().filter(|it| !it.is_empty()) else { return Ok(()) };
+    let is_own = cluster_of(data) == Some(cluster);
+    // If both have an `identity`, the data was copied back. Otherwise a move was interrupted.
+    if is_own && moved.iter().any(|name| name == "identity") {
+        return Ok(());
+    }
+    let others = if is_own { Vec::new() } else { data_in(data)? };
+    let first = match others.join(" ") {
+        names if names.is_empty() => names,
+        names => format!("move {names} out of {}. Then ", data.display()),
+    };
+    bail!(
+        "nothing was changed: the cluster file has an id that `restore` has replaced here. If the \
+         restored cluster has run, install its cluster file. To give the restore up, {first}move \
+         back all that is in {}, and remove that directory: {GIVE_UP}",
+        aside.display()
+    )
 }
 
 /// How many restores have left former data in this directory, if it is a replica's and readable.

@@ -4,12 +4,19 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::{Result, anyhow, ensure};
-use bftfs_certs::restoring::{self, NewKeys, Restoring};
+use bftfs_certs::restoring::{self, GIVE_UP, NewKeys, Restoring};
+use bftfs_net::ClusterFile;
 use bftfs_node_server::startup::{Member, Paths};
 use bftfs_proto::types::ReplicaId;
 use tracing::warn;
 
-use super::former_data::cluster_of;
+use super::former_data::{cluster_of, refuse_if_aside};
+
+/// Keeps a replica from running or recovering without the data that a restore has set aside.
+pub(crate) fn require_data_back(paths: &Paths) -> Result<()> {
+    // The command itself reports an unusable file.
+    ClusterFile::load(&paths.cluster).map_or(Ok(()), |file| refuse_if_aside(&paths.data, file.id))
+}
 
 /// Ends the restore of a replica that is about to run, whether it was done or given up.
 pub(crate) fn finish_restore(paths: &Paths, me: ReplicaId) {
@@ -55,9 +62,8 @@ pub(crate) fn format_unless_restoring(paths: &Paths, me: ReplicaId) -> Result<()
     if begun.is_some() {
         eprintln!(
             "This replica begins empty. If it was to be restored, let the others restore, move its \
-             data away, and run `bftfs-node recover`. If several begin empty, all need another id: \
-             whoever has not run `bftfs-certs prepare-restore` does so, then all run `bftfs-certs \
-             new-id`"
+             data away, and run `bftfs-node recover`. If too few others remain for a quorum, see \
+             \"Restore again\" in docs/restore.md"
         );
     }
     Ok(())
@@ -65,10 +71,10 @@ pub(crate) fn format_unless_restoring(paths: &Paths, me: ReplicaId) -> Result<()
 
 /// Tells the operator of a replica that has just been made to recover, if its id is a new one.
 pub(crate) fn warn_of_new_id(paths: &Paths) {
-    if let Some(advice) = prepared(paths).and_then(|it| it.way_back()) {
-        eprintln!("This replica can only recover from replicas that have been restored. {advice}");
-        eprintln!("If you give the restore up, move this data away, and repeat this command");
-    }
+    let Some(begun) = prepared(paths) else { return };
+    let advice = begun.way_back().unwrap_or_else(|| format!("For the way back, {GIVE_UP}"));
+    eprintln!("This replica can only recover from replicas that have been restored. {advice}");
+    eprintln!("If you give the restore up, move this data away, and repeat this command");
 }
 
 /// Notes that the cluster of this file runs, so that the next restore begins anew.

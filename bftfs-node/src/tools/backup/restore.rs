@@ -41,10 +41,10 @@ const READ_AHEAD_BLOCKS: usize = 64;
 /// The file in the data directory with what `restore` has printed.
 const REPORT: &str = "restored.txt";
 
-const UNPREPARED: &str = "no restore is prepared here. If this replica has run since its restore, \
-                          all is done. To begin a restore, run `bftfs-certs prepare-restore`, \
-                          which prints the next steps. If the cluster file has its new id already, \
-                          name the former one with --signed-by";
+const UNPREPARED: &str = "no restore is prepared here. If this replica takes part in the \
+                          restored cluster, all is done. To begin a restore, run `bftfs-certs \
+                          prepare-restore`, which prints the next steps. If the cluster file has \
+                          its new id already, name the former one with --signed-by";
 
 /// Which backup to restore, and whom to believe.
 #[derive(Clone, Debug, clap::Args)]

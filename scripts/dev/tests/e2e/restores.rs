@@ -245,9 +245,55 @@ fn whoever_is_out_of_step_with_a_restore_is_told_the_way_back() -> Result<()> {
         start west; admin east list
         fails "A replica's machine runs" ./node admin $(of late client) list
         certs late prepare-restore; new_disk late; node late format 2>said
-        grep 'bftfs-node recover' said
+        grep 'bftfs-node recover.*quorum' said
     "#;
     run(&format!("{BACKED_UP}{script}"))
+}
+
+#[test]
+fn a_replica_whose_restore_is_given_up_names_the_data_to_move_back() -> Result<()> {
+    let script = r#"
+        back_up whole; agree east north revoke west; stop; cp east/cluster.toml former.toml
+        old=before-restore-$(grep -m1 -oP '^id = "\K.{12}' former.toml)
+        for it in $all; do certs $it prepare-restore; done
+        node east restore --from whole; node west restore --from whole
+        (ulimit -c 0 -f 1; node north restore --from whole &>/dev/null) && exit 1
+        # This one was killed while it moved the data.
+        install -d -o900 south/data/$old; mv south/data/journal south/data/$old
+
+        for it in $all; do
+            cp former.toml $it/cluster.toml; rm $it/restoring.toml
+            timeout 60 ./node run $(of $it replica) --data $it/data 2>said && exit 1
+            grep "move back all that is in $it/data/$old" said
+            fails "$it/data/$old" node $it recover
+            mkdir $it/away
+            for name in $(grep -oP 'up, move \K.*(?= out of)' said); do
+                mv $it/data/$name $it/away
+            done
+        done
+        [[ -f east/away/identity && -n $(ls north/away) && -z $(ls south/away) ]]
+        for it in east north south; do mv $it/data/$old/* $it/data; done
+        cp -a west/data/$old/* west/data
+        for third in west south; do
+            for it in east north $third; do start $it; done
+            admin east list | grep '"west": revoked'; stop
+        done
+    "#;
+    run(&format!("{BACKED_UP}{script}"))
+}
+
+#[test]
+fn only_the_owners_directory_gives_one_owners_cluster_its_new_id() -> Result<()> {
+    run(r#"
+        certs ca init; cp -r ca/replica-3 late; cp -r ca/client-alice alice; cp ca/cluster.toml .
+        for it in late alice; do
+            fails "not the owner's directory" certs $it prepare-restore; cmp {$it/,}cluster.toml
+        done
+        mkdir bare; cp late/{cluster.toml,ca.crt} bare; certs bare prepare-restore
+        cp bare/{cluster,restoring}.toml late
+        certs late prepare-restore | grep 'nothing has changed'
+        new_disk late; node late recover 2>&1 | grep 'only recover from.*Give up a restore'
+    "#)
 }
 
 #[test]
@@ -306,10 +352,10 @@ fn an_owner_prepares_each_restore_once_with_or_without_keys() -> Result<()> {
             [[ -z $options ]] || rm ca/client-admin/client.key
             [[ $options != --new-keys ]] || rm ca/ca.key $r/replica.key
             certs ca prepare-restore $options >said; fails differ cmp {ca,$r}/cluster.toml
-            grep 'Give up a restore' said
+            grep 'Give up a restore' said; [[ $options != --new-keys ]] || grep 'cp --backup' said
             sha256sum ca/{cluster.toml,ca.key,{client,replica}-*/*.key} >before
             certs ca prepare-restore $options; certs ca prepare-restore; sha256sum -c before
-            cp ca/replica-0/* ca/restoring.toml $r
+            cp --backup=numbered ca/replica-0/* ca/restoring.toml $r
             node $r restore --from backups 2>said; [[ $(<said) != *WARN* ]]
             start $r; owner list | grep '"zoe": read-only'
         done
