@@ -46,10 +46,12 @@ pub(crate) struct PrepareRestore {
 const LOST: &str = "Without the keys, give --new-keys, and --cluster with your own copy of that \
                     file. In a joint cluster, also give --founder NAME --address ADDRESS";
 const AS_FOUNDER: &str = "--new-keys --founder NAME --address ADDRESS";
-const OWNER_PREPARES: &str = "is not the owner's directory. If the owner has prepared a restore, \
-                              get its cluster.toml and restoring.toml. Otherwise the owner gives \
-                              --dir its own directory, or a new one with copies of cluster.toml \
-                              and ca.crt";
+const OWNER_PREPARES: &str = "\
+is not the owner's directory.
+If the restored cluster runs, get its cluster.toml. A replica then moves its data away, and runs
+`bftfs-node recover`. If the owner has only prepared a restore, also get restoring.toml, and run
+`bftfs-node restore`. To begin a restore, the owner gives --dir its own directory, or a new one
+with copies of cluster.toml and ca.crt";
 
 impl PrepareRestore {
     pub(crate) fn run(self) -> anyhow::Result<()> {

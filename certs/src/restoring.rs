@@ -72,8 +72,11 @@ impl Restoring {
     pub fn way_back(&self) -> Option<String> {
         let (mark, dir) = (&self.former.path, self.former.path.with_file_name(""));
         let (kept, cluster) = (former_cluster_path(&dir, &self.former.id), cluster_path(&dir));
-        // An owner's directory has more copies of the cluster file.
-        let steps = if self.former.is_joint() {
+        let is_former = |name: &&String| name.starts_with("cluster-");
+        let names = files::names(&dir.join(".")).unwrap_or_default();
+        // An owner's directory has more copies of the cluster file. Of several former ids, the
+        // latest may be that of a failed restore.
+        let steps = if self.former.is_joint() && names.iter().filter(is_former).count() == 1 {
             let (kept, cluster, mark) = (kept.display(), cluster.display(), mark.display());
             format!("rename {kept} to {cluster}, and remove {mark}: ")
         } else {

@@ -65,12 +65,19 @@ pub(super) fn set_aside(data: &Path, new: Digest) -> Result<()> {
 pub(super) fn refuse_if_aside(data: &Path, cluster: Digest) -> Result<()> {
     let aside = aside(data, cluster);
     let Some(moved) = data_in(&aside).ok().filter(|it| !it.is_empty()) else { return Ok(()) };
-    let is_own = cluster_of(data) == Some(cluster);
-    // If both have an `identity`, the data was copied back. Otherwise a move was interrupted.
-    if is_own && moved.iter().any(|name| name == "identity") {
-        return Ok(());
-    }
-    let others = if is_own { Vec::new() } else { data_in(data)? };
+    let is_moved = |name: &str| moved.iter().any(|it| it == name);
+    let is_whole = ["identity", "journal", "store"].into_iter().all(is_moved);
+    // Left there, the copy would one day be taken for the replica's present data.
+    ensure!(
+        !is_whole || cluster_of(data) != Some(cluster),
+        "nothing was changed: {} has this replica's data from before a restore. If you have copied \
+         it back, move that directory out of {}",
+        aside.display(),
+        data.display()
+    );
+    let mut others = data_in(data)?;
+    // After an interrupted move, in either direction, the rest is the replica's own.
+    others.retain(|name| is_whole || is_moved(name));
     let first = match others.join(" ") {
         names if names.is_empty() => names,
         names => format!("move {names} out of {}. Then ", data.display()),

@@ -246,6 +246,8 @@ fn whoever_is_out_of_step_with_a_restore_is_told_the_way_back() -> Result<()> {
         fails "A replica's machine runs" ./node admin $(of late client) list
         certs late prepare-restore; new_disk late; node late format 2>said
         grep 'bftfs-node recover.*quorum' said
+        # The id that is replaced now has never run.
+        certs late new-id; new_disk late; node late recover 2>&1 | grep 'a mistake, see'
     "#;
     run(&format!("{BACKED_UP}{script}"))
 }
@@ -272,8 +274,11 @@ fn a_replica_whose_restore_is_given_up_names_the_data_to_move_back() -> Result<(
             done
         done
         [[ -f east/away/identity && -n $(ls north/away) && -z $(ls south/away) ]]
+        mv east/data/$old/{journal,store} east/data
+        fails 'To give the restore up, move back all' node east recover
         for it in east north south; do mv $it/data/$old/* $it/data; done
         cp -a west/data/$old/* west/data
+        fails 'If you have copied it back' node west recover; mv west/data/$old west/away
         for third in west south; do
             for it in east north $third; do start $it; done
             admin east list | grep '"west": revoked'; stop
@@ -289,6 +294,7 @@ fn only_the_owners_directory_gives_one_owners_cluster_its_new_id() -> Result<()>
         for it in late alice; do
             fails "not the owner's directory" certs $it prepare-restore; cmp {$it/,}cluster.toml
         done
+        fails 'bftfs-node recover' certs late prepare-restore
         mkdir bare; cp late/{cluster.toml,ca.crt} bare; certs bare prepare-restore
         cp bare/{cluster,restoring}.toml late
         certs late prepare-restore | grep 'nothing has changed'
