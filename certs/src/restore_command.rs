@@ -87,10 +87,7 @@ impl PrepareRestore {
             place.host = self.host.or(place.host);
             let founder = (&name[..], &place, self.administrator.as_deref());
             let made = lost_keys::make_member(dir, &former, founder, *days)?;
-            println!("Hand {} to the other organisations. It is public", made.display());
-            println!("Each of them runs this command too, even one that still has its keys");
-            println!("With the new files of all, each runs: bftfs-certs prepare-restore FILE...");
-            print_where_former_keys_are(dir);
+            print_exchange(dir, &made);
             return Ok(());
         }
         let lacks_founder = former.is_joint() && (self.new_keys || self.new_administrators);
@@ -135,6 +132,13 @@ impl PrepareRestore {
 fn is_of_a_member(dir: &Path) -> bool {
     ["replica.crt", "client.crt"].iter().any(|it| dir.join(it).exists())
         && !dir.join("ca.key").exists()
+}
+
+fn print_exchange(dir: &Path, made: &Path) {
+    println!("Hand {} to the other organisations. It is public", made.display());
+    println!("Each of them runs this command too, even one that still has its keys");
+    println!("With the new files of all, each runs: bftfs-certs prepare-restore FILE...");
+    print_where_former_keys_are(dir);
 }
 
 fn print_where_former_keys_are(dir: &Path) {
