@@ -176,7 +176,12 @@ impl Locks {
                 let has_cause = wait.is_some() || rivals.iter().any(|it| it.ended_at >= began);
                 me.require(has_cause, || format!("I40: {claim:?} is refused without a holder"));
                 me.note(if wait.is_some() { Case::WaitCancelled } else { Case::LockRefused }, true);
-                self.end(me);
+                // A wait ends a second after its signal (I39), even if the replicas are between
+                // views and still have its request. The clock of the mount may be fast.
+                if wait.is_none_or(|signal| me.now().saturating_sub(signal) < SECOND - SECOND / 20)
+                {
+                    self.end(me);
+                }
             }
         }
         result

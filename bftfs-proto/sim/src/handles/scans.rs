@@ -141,11 +141,15 @@ impl Scans {
         Ok(())
     }
 
-    /// I43: no atime has changed. I44: the private directory was not recalled.
+    /// I43: no read has changed an atime. I44: the private directory was not recalled.
     pub(super) async fn audit(&self, me: &Process<'_>) -> Returns {
         for (ino, atime) in &self.atimes {
-            let found = me.stat(*ino).await?.atime;
-            me.require(found == *atime, || format!("I43: the atime of {ino} has changed"));
+            let found = me.stat(*ino).await?;
+            // A primary that holds the time back dates a creation earlier than its mount did.
+            let is_redated = found.atime < *atime && found.atime <= found.mtime;
+            me.require(found.atime == *atime || is_redated, || {
+                format!("I43: the atime of {ino} has changed")
+            });
         }
         let (holder, ino) = self.private;
         let is_recalled = me.kernel().mounts[holder].recalled.contains(&ino);

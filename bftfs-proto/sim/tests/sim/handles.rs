@@ -33,6 +33,13 @@ fn programs_go_on_while_replicas_crash_and_lie() {
 }
 
 #[test]
+fn a_faulty_primary_may_delay_a_cancellation_and_hold_the_time_back() {
+    for seed in [270_107_304, 270_113_224] {
+        assert_eq!(Load::Handles.run(seed, &Choices::default()).violation, None, "seed {seed}");
+    }
+}
+
+#[test]
 fn a_seed_with_handles_repeats_its_run() {
     let trace = |seed| Load::Handles.run(seed, &Choices::honest(Some(4))).trace;
     assert_eq!(trace(1), trace(1));
