@@ -67,9 +67,10 @@ pub(super) fn refuse_if_aside(data: &Path, cluster: Digest) -> Result<()> {
     let Some(moved) = data_in(&aside).ok().filter(|it| !it.is_empty()) else { return Ok(()) };
     let is_moved = |name: &str| moved.iter().any(|it| it == name);
     let is_whole = ["identity", "journal", "store"].into_iter().all(is_moved);
+    let present = cluster_of(data);
     // Left there, the copy would one day be taken for the replica's present data.
     ensure!(
-        !is_whole || cluster_of(data) != Some(cluster),
+        !is_moved("identity") || present != Some(cluster),
         "nothing was changed: {} has this replica's data from before a restore. If you have copied \
          it back, move that directory out of {}",
         aside.display(),
@@ -77,7 +78,7 @@ pub(super) fn refuse_if_aside(data: &Path, cluster: Digest) -> Result<()> {
     );
     let mut others = data_in(data)?;
     // After an interrupted move, in either direction, the rest is the replica's own.
-    others.retain(|name| is_whole || is_moved(name));
+    others.retain(|name| is_whole || present.is_some_and(|it| it != cluster) || is_moved(name));
     let first = match others.join(" ") {
         names if names.is_empty() => names,
         names => format!("move {names} out of {}. Then ", data.display()),

@@ -260,6 +260,8 @@ fn a_replica_whose_restore_is_given_up_names_the_data_to_move_back() -> Result<(
         for it in $all; do certs $it prepare-restore; done
         node east restore --from whole; node west restore --from whole
         (ulimit -c 0 -f 1; node north restore --from whole &>/dev/null) && exit 1
+        cp -a east mixed; cp former.toml mixed/cluster.toml; rm -r mixed/data/$old/store
+        fails 'store identity out of' node mixed recover
         # This one was killed while it moved the data.
         install -d -o900 south/data/$old; mv south/data/journal south/data/$old
 
@@ -277,7 +279,7 @@ fn a_replica_whose_restore_is_given_up_names_the_data_to_move_back() -> Result<(
         mv east/data/$old/{journal,store} east/data
         fails 'To give the restore up, move back all' node east recover
         for it in east north south; do mv $it/data/$old/* $it/data; done
-        cp -a west/data/$old/* west/data
+        cp -a west/data/$old/* west/data; rm -r west/data/$old/store
         fails 'If you have copied it back' node west recover; mv west/data/$old west/away
         for third in west south; do
             for it in east north $third; do start $it; done
