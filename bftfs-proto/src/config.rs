@@ -96,9 +96,6 @@ pub const TIME_BOUND_NANOS: u64 = 2_000_000_000;
 /// How far a proposed time may be behind a backup's clock, in nanoseconds. A faulty primary that
 /// has held agreed time back can age sessions by this much at once.
 pub const TIME_LAG_NANOS: u64 = 10_000_000_000;
-/// For how long after its start a backup also accepts times from before it stopped, in nanoseconds.
-/// Batches proposed before an outage must still be voted on.
-pub const TIME_RESUME_NANOS: u64 = 60_000_000_000;
 /// Delay before missing content is fetched, and between two attempts, in nanoseconds.
 pub const FETCH_PAUSE_NANOS: u64 = 20_000_000;
 /// The same for a block of the state, in nanoseconds. Longer, because blocks are read from disk and

@@ -48,6 +48,13 @@ impl SimClock {
         most.wall(now)
     }
 
+    /// The earliest time that any correct clock shows at `now`.
+    #[must_use]
+    pub fn earliest(now: u64) -> Wall {
+        let least = Self { offset: -SKEW_MAX.cast_signed(), drift: -DRIFT };
+        least.wall(now)
+    }
+
     /// The time that it shows `now` nanoseconds of virtual time after the start.
     #[must_use]
     pub fn wall(&self, now: u64) -> Wall {

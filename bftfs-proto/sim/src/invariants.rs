@@ -54,6 +54,8 @@ pub struct RunHistory {
     issued: BTreeMap<Digest, Option<SessionId>>,
     /// The requests of all batches that any correct replica accepted.
     batches: BTreeMap<Digest, Vec<Digest>>,
+    /// The most by which one of them was dated back when it was first accepted, in nanoseconds.
+    dated_back: u64,
     votes: Votes,
     views: Views,
     testimony: Testimony,
@@ -80,6 +82,7 @@ impl RunHistory {
             reached: Seq(0),
             issued: BTreeMap::new(),
             batches: [(null.digest(&cluster.id), null.requests)].into(),
+            dated_back: 0,
             votes: Votes::new(cluster),
             views: Views::new(cluster, liars),
             testimony: Testimony::new(cluster, liars, fault),

@@ -149,7 +149,7 @@ faults! {
     OpenTwice = "open-twice";
     /// The view changes whenever a replica claims to need that for its recovery.
     AlwaysMakeWay = "always-make-way", grants_any_view;
-    /// For a while after a start, times of any age are accepted.
+    /// Times of any age are accepted.
     AnyAge = "any-age", accepts_any_age;
     /// Operations are executed at the local time.
     LocalTime = "local-time", executes_at_local_time;

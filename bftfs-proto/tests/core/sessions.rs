@@ -109,7 +109,7 @@ fn a_primary_that_steps_through_an_outage_closes_no_session() {
     node.decide_on(1, &batch(&[&opening]));
     let mut liar = Liar { node, seq: 1 };
     liar.catch_up_from(EPOCH);
-    assert!(liar.seq > 5, "the batch was accepted: {}", liar.seq);
+    assert_eq!(liar.seq, 1 + 13, "one batch for each second from the lag to the bound");
     assert!(liar.session_lives());
 }
 

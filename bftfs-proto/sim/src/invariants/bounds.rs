@@ -1,9 +1,10 @@
 //! Limits on agreed time, batches and memory.
 
+use bftfs_proto::Digest;
 use bftfs_proto::config::{
     BATCH_REQUESTS_MAX, CLIENT_PENDING_REQUESTS_MAX, Cluster, FETCH_BLOCKS_MAX,
     OPERATION_BYTES_MAX, PIPELINE_BATCHES, REQUEST_HEADER_BYTES_MAX, RESULT_BYTES_MAX,
-    TIME_BOUND_NANOS,
+    TIME_BOUND_NANOS, TIME_LAG_NANOS,
 };
 use bftfs_proto::replica::Sizes;
 use bftfs_proto::types::{ReplicaId, Seq, Wall};
@@ -26,6 +27,27 @@ impl RunHistory {
             Ok(())
         } else {
             Err(format!("I15: {id:?} accepted {proposed:?}, the fastest clock shows {fastest:?}"))
+        }
+    }
+
+    /// A replica with a correct clock is about to accept a batch. Only the first one judges its
+    /// time: the others may follow it, or get the batch from a new view, however late.
+    pub fn dated(&mut self, batch: &Digest, proposed: Wall, slowest: Wall) {
+        if !self.batches.contains_key(batch) {
+            self.dated_back = self.dated_back.max(slowest.0.saturating_sub(proposed.0));
+        }
+    }
+
+    /// I15, the other way: no batch was further behind the slowest correct clock than the bound,
+    /// whenever the replicas started. It is judged last, so that it hides no harm that follows.
+    ///
+    /// # Errors
+    /// The violation.
+    pub fn none_is_dated_back(&self) -> Result<(), Violation> {
+        if self.dated_back <= TIME_LAG_NANOS {
+            Ok(())
+        } else {
+            Err(format!("I15: a batch was accepted {} ns after its time", self.dated_back))
         }
     }
 

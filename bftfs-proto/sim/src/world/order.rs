@@ -33,7 +33,8 @@ impl<W: Workload> World<W> {
         if witness.tree().digest_from_scratch() != replay.tree().digest_from_scratch() {
             return Err("I7: the state is not that of one server after the decided order".into());
         }
-        self.history.replies_are_true(&self.cluster.id, &decided, &replay)
+        self.history.replies_are_true(&self.cluster.id, &decided, &replay)?;
+        self.history.none_is_dated_back()
     }
 
     /// Whether the replica that would be judged has executed more than the history knows. That

@@ -460,13 +460,13 @@ impl<W: Workload> World<W> {
         if !self.is_correct(id) {
             return Ok(());
         }
+        if self.cast.faulty.get(&id) != Some(&Faulty::Clock) {
+            self.history.time(id, accepted.time, SimClock::latest(self.now))?;
+            self.history.dated(&accepted.digest, accepted.time, SimClock::earliest(self.now));
+        }
         self.history.accepted(accepted.digest, &accepted.requests);
         self.history.size(id, &self.cluster, accepted.requests.len(), accepted.bytes)?;
-        self.history.distance(id, accepted.seq)?;
-        if self.cast.faulty.get(&id) == Some(&Faulty::Clock) {
-            return Ok(());
-        }
-        self.history.time(id, accepted.time, SimClock::latest(self.now))
+        self.history.distance(id, accepted.seq)
     }
 }
 

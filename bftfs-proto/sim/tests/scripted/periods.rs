@@ -2,6 +2,7 @@
 
 use bftfs_fs::history::{HistoryChange, MARGIN_SECS, history};
 use bftfs_fs::{Errno, Ino, LEVEL, Operation};
+use bftfs_proto::config::TIME_LAG_NANOS;
 use bftfs_proto::types::Wall;
 
 use super::liar::Liar;
@@ -107,26 +108,28 @@ fn a_jump_of_all_clocks_by_ten_years_ends_no_period() {
     assert_periods_end_late(net, 17);
 }
 
-/// The worst case, which leaves a minute of the margin: the primary dates the beginnings before an
-/// outage, and then all clocks jump.
+/// The worst case, which leaves a minute of the margin: the primary dates the beginnings back as
+/// far as it can, an outage follows, and then all clocks jump.
 #[test]
 fn a_primary_that_holds_the_time_back_shortens_no_period() {
     let net = &mut retaining_cluster();
     net.call(ADMIN, Operation::Null).unwrap();
     let (mut liar, beginnings) = (Liar::take_over(net, 0), beginnings(net));
-    outage(net);
-    let yesterday = net.now().wall.0 - DAY;
+    net.run(TIME_LAG_NANOS);
+    let (lag, truth) = (TIME_LAG_NANOS - SECOND, net.now().wall.0);
     for operation in beginnings {
         net.submit(ADMIN, operation);
         let request = net.last_request(ADMIN);
         net.run(10 * MILLI);
-        net.epoch -= DAY;
+        net.epoch -= lag;
         liar.order(net, &[1, 2, 3], &[&request]);
-        net.epoch += DAY;
+        net.epoch += lag;
     }
+    net.run(SECOND);
+    outage(net);
     net.run(20 * SECOND);
     let taken = history(net.hosts[1].replica.tree()).snapshots[0].time;
-    assert!(taken < Wall(yesterday + SECOND).into(), "the lie has failed");
+    assert!(taken < Wall(truth - lag + SECOND).into(), "the lie has failed");
     net.epoch += TEN_YEARS;
     assert_periods_end_late(net, 2);
 }

@@ -81,6 +81,7 @@ fn faults() -> Vec<Control<Fault>> {
         (Fault::AnyDistance, liar(Role::FarProposals), &["I17"]),
         (Fault::OpenTwice, liar(Role::Replay), &["I4"]),
         (Fault::AnyAge, liar(Role::HeldTime), &["I18"]),
+        (Fault::AnyAge, liar(Role::BadTime), &["I15"]),
         (Fault::AlwaysMakeWay, liar(Role::FalseAwaits), &["I21"]),
         (Fault::BelieveOne, liar(Role::WrongVotes), &["I1"]),
         (Fault::NeverLate, honest().with(|choices| choices.starved = true), &["I14"]),

@@ -75,6 +75,8 @@ fn a_replica_learns_that_what_it_prepared_was_never_decided() {
 #[test]
 fn a_null_batch_at_the_end_of_a_choice_may_have_been_decided() {
     put_back(Fault::CutNulls, |net| {
+        // A null batch has the time 0, so only then can a primary propose it.
+        net.epoch = 0;
         let mount = net.mount(1);
         let liar = Liar::take_over(net, 0);
         net.lose(|packet| packet.to == Machine(1));
