@@ -200,6 +200,24 @@ tests:
           - exp_labels: {severity: warning, instance: b, job: bftfs-node, schedule: hourly}
             exp_annotations:
               summary: The replica at b misses a snapshot of hourly
+  # The clocks have jumped a day ahead and returned. That of c was only set late after a boot.
+  - interval: 1m
+    input_series:
+      - series: bftfs_time_ahead_seconds{instance="a"}
+        values: 2x15
+      - series: bftfs_time_ahead_seconds{instance="b"}
+        values: 0x4 86400-60x10
+      - series: bftfs_time_ahead_seconds{instance="c"}
+        values: 0x8 3600x2 0x3
+    alert_rule_test:
+      - eval_time: 9m
+        alertname: BftfsTimeAhead
+      - eval_time: 11m
+        alertname: BftfsTimeAhead
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: b}
+            exp_annotations:
+              summary: The cluster's time is 23h 54m 0s ahead of the clock at b
   # Holds add up.
   - interval: 1m
     input_series:

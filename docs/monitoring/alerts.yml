@@ -88,6 +88,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The replica at {{ $labels.instance }} misses a snapshot of {{ $labels.schedule }}
+      - alert: BftfsTimeAhead
+        expr: bftfs_time_ahead_seconds >= 10
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            The cluster's time is {{ humanizeDuration $value }} ahead of the clock at
+            {{ $labels.instance }}
       - alert: BftfsReservationLow
         expr: min without (instance) (bftfs_reservation_left / bftfs_reservation_set) < 0.2
         for: 5m

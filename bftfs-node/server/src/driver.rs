@@ -548,6 +548,8 @@ impl Driver {
             verdict: Verdict::default(),
             findings: self.watch.findings.clone(),
             file_descriptors: self.open_files(),
+            time_ahead_secs: Duration::from_nanos(self.replica.time().0.saturating_sub(now.0))
+                .as_secs(),
             agreed: Agreed::of(
                 self.replica.tree(),
                 &self.links,

@@ -42,6 +42,8 @@ pub(super) fn replica(report: &StatusReport, metrics: &mut Metrics) {
     }
     let help = "Batches that others have executed and this replica has not";
     metrics.gauge("lag_batches", help, &[], number(report.lag()));
+    let help = "By how much the time of the cluster is ahead of the clock of this replica";
+    metrics.gauge("time_ahead_seconds", help, &[], number(report.time_ahead_secs));
     let waiting = number(at.waiting as u64);
     metrics.gauge("requests_waiting", "Requests that wait to be ordered", &[], waiting);
 }

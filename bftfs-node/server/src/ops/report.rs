@@ -71,6 +71,8 @@ pub(crate) struct StatusReport {
     pub(crate) findings: Findings,
     /// About how many files it has open, and its limit.
     pub(crate) file_descriptors: [u64; 2],
+    /// By how much agreed time is ahead of its clock. That of an idle cluster is behind.
+    pub(crate) time_ahead_secs: u64,
     #[serde(flatten)]
     pub(crate) agreed: Agreed,
     /// The members that are connected, such as "replica 2" and "client 1".
@@ -237,6 +239,7 @@ impl StatusReport {
             certificates: self.certificates.iter().map(named).collect(),
             used_percent: self.agreed.used_percent(),
             waiting_approvals: self.agreed.waiting_approvals,
+            time_ahead_secs: self.time_ahead_secs,
             late_schedules: late.map(|schedule| schedule.name.clone()).collect(),
             holds: self.agreed.holds,
             low_reservations: low.map(ReservationReport::title).collect(),

@@ -20,6 +20,8 @@ const FULL_PERCENT: u64 = 90;
 const SLOW_VIEWS_AHEAD: u64 = 2;
 /// For how long after its last slow view it needs attention, in seconds.
 const SLOW_SECONDS: u64 = 3600;
+/// So far ahead of a clock, in seconds, agreed time needs attention. Correct clocks allow for 2 s.
+const TIME_AHEAD_SECONDS: u64 = 10;
 const KEPT_FROM_VOTING: &str = "this replica cannot vote until enough others have told it how far \
     they are. If they all run and this lasts, one keeps it from voting: give it a new key with \
     `bftfs-certs replica` and `bftfs-node admin replica set`";
@@ -93,6 +95,7 @@ pub(crate) struct Facts {
     /// The largest part of the bytes, inodes or memory that is in use, in percent.
     pub(crate) used_percent: u64,
     pub(crate) waiting_approvals: usize,
+    pub(crate) time_ahead_secs: u64,
     pub(crate) late_schedules: Vec<String>,
     pub(crate) holds: usize,
     pub(crate) low_reservations: Vec<String>,
@@ -198,6 +201,16 @@ impl Facts {
         self.lacks_recovery_bounds.then_some(KEPT_FROM_VOTING)
     }
 
+    fn time_ahead(&self) -> Option<String> {
+        (self.time_ahead_secs >= TIME_AHEAD_SECONDS).then(|| {
+            format!(
+                "the cluster's time is {} s ahead of the clock here: check this clock. If it is \
+                 right, the times of files stand still for so long, or until a restore",
+                self.time_ahead_secs
+            )
+        })
+    }
+
     fn advice(&self) -> Vec<(Health, String)> {
         let seats = (0_u32..).zip(&self.seats);
         let troubles =
@@ -212,6 +225,7 @@ impl Facts {
             *self;
         let others = [
             self.recovery().map(str::to_owned),
+            self.time_ahead(),
             self.slowest_primary().map(|SlowPrimary { id, views, .. }| {
                 format!(
                     "calls were slow in {views} views of {}: check its machine and its links, or \
@@ -317,6 +331,13 @@ mod tests {
     fn holds_are_named_when_a_quarter_is_left() {
         let advice = |holds| Facts { holds, ..cluster(4, &[]) }.verdict().advice.concat();
         assert!(advice(767).is_empty() && advice(768).starts_with("768 of 1024 holds"));
+    }
+
+    #[test]
+    fn a_time_that_is_further_ahead_than_clocks_differ_needs_attention() {
+        let verdict = |time_ahead_secs| Facts { time_ahead_secs, ..cluster(4, &[]) }.verdict();
+        assert_eq!([9, 10].map(|secs| verdict(secs).health), [Health::Good, Health::Warning]);
+        assert!(verdict(10).advice[0].starts_with("the cluster's time is 10 s ahead"));
     }
 
     #[test]

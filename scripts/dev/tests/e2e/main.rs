@@ -10,6 +10,7 @@ mod appends;
 mod audit;
 mod behind;
 mod bench;
+mod clocks;
 mod cold;
 mod compression;
 mod console;

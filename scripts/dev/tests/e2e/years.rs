@@ -5,7 +5,7 @@
 //! steps.
 
 mod churn;
-mod clock;
+pub(crate) mod clock;
 mod end;
 mod jobs;
 mod manual;

@@ -18,7 +18,7 @@ const MARGIN_SECS: u32 = 31 * 60;
 /// A period ends this much before its last step does, since the work in a step takes time too.
 const EARLY_SECS: u32 = 240;
 
-const SETTINGS: &str =
+pub(crate) const SETTINGS: &str =
     "FAKETIME_NO_CACHE=1 FAKETIME_DONT_FAKE_MONOTONIC=1 NO_FAKE_STAT=1 FAKE_UTIME=0";
 
 /// A period that ends with so many steps of the clock.
@@ -79,7 +79,7 @@ fn real_secs() -> Result<u64> {
     Ok(SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs())
 }
 
-fn library() -> Result<PathBuf> {
+pub(crate) fn library() -> Result<PathBuf> {
     let folders = fs::read_dir("/usr/lib")?.flatten().map(|it| it.path());
     let mut places = folders.map(|it| it.join("faketime/libfaketimeMT.so.1"));
     places.find(|it| it.exists()).context("libfaketime is missing: apt-get install libfaketime")
