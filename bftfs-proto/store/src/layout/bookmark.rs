@@ -16,8 +16,9 @@ pub(crate) const NAMES: [&str; 2] = ["scrub.bookmark", "scrub-cold.bookmark"];
 const MAGIC: [u8; 8] = *b"bftfs-SC";
 /// Maximum size of the payload, in bytes.
 const MAX: usize = 64;
-/// Time from the first start, or from the end of a pass, to the next automatic pass.
-pub(crate) const PAUSE_SECONDS: u64 = 6 * 3600;
+/// Time from the first start, or from the end of a pass, to the next automatic pass over the local
+/// packs, and over the cold ones. Some providers allow one download of a bucket in a month.
+pub(crate) const PAUSE_SECONDS: [u64; 2] = [6 * 3600, 31 * 24 * 3600];
 
 /// The state of scrubbing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,12 +35,10 @@ impl Bookmark {
         Self::PausedAt(now.0 / SECOND)
     }
 
-    /// What is left of the pause. Nothing if the clock was set back: it may have been far ahead.
-    pub(crate) fn pause_nanos(self, now: Wall) -> u64 {
-        let Self::PausedAt(at) = self else { return 0 };
-        (now.0 / SECOND)
-            .checked_sub(at)
-            .map_or(0, |past| PAUSE_SECONDS.saturating_sub(past) * SECOND)
+    /// What is left of a pause of so many seconds. `None` if the clock was set back.
+    pub(crate) fn pause_nanos(self, seconds: u64, now: Wall) -> Option<u64> {
+        let Self::PausedAt(at) = self else { return Some(0) };
+        (now.0 / SECOND).checked_sub(at).map(|past| seconds.saturating_sub(past) * SECOND)
     }
 
     pub(crate) fn read(disk: &Disk, name: &str, seal: &Seal) -> Option<Self> {

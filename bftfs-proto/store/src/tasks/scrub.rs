@@ -1,5 +1,6 @@
 //! Scrubbing: reads all live blocks slowly, to find damage while other replicas still have intact
-//! copies. Cold packs have passes and a rate of their own, because reading them may cost money.
+//! copies. Cold packs have passes, a rate and a pause of their own, because reading them may cost
+//! money.
 //!
 //! A pass over the local packs first looks for blocks that are in no pack, and ends with an audit.
 
@@ -18,7 +19,7 @@ use crate::bucket::{is_refused, is_unavailable};
 use crate::cold::backoff::Backoff;
 use crate::cold::failures::Verdict;
 use crate::index::packs::{PackHome, Tier};
-use crate::layout::bookmark::{Bookmark, NAMES};
+use crate::layout::bookmark::{Bookmark, NAMES, PAUSE_SECONDS};
 use crate::layout::object::LONG_WINDOW;
 use crate::layout::pack::{self, BlockPlace};
 use crate::runtime::{MILLI, NextStep, SECOND};
@@ -82,20 +83,24 @@ fn write_bookmark(shared: &Shared, tier: Tier, bookmark: Bookmark) {
 }
 
 impl Scrubber {
-    /// Goes on where the last run has stopped. Without its bookmark, a pause begins.
+    /// Goes on where the last run has stopped. Without its bookmark, a pause begins. If the clock
+    /// was set back, it may have been far ahead: the local pause then ends, and the cold one begins
+    /// anew.
     pub(crate) fn resume(shared: &Shared, tier: Tier, now: Now) -> Self {
+        let left_nanos = |it: Bookmark| it.pause_nanos(PAUSE_SECONDS[tier as usize], now.wall);
         let found = Bookmark::read(&shared.disk, NAMES[tier as usize], &shared.seal);
+        let found = found.filter(|it| tier == Tier::Local || left_nanos(*it).is_some());
         let bookmark = found.unwrap_or_else(|| Bookmark::paused(now.wall));
         let rate = shared.options.scrub_bytes_per_second;
-        if found.is_none() && rate > 0 {
+        let own_rate = if tier == Tier::Local { rate } else { shared.cold().scrub_rate() };
+        if found.is_none() && own_rate > 0 {
             write_bookmark(shared, tier, bookmark);
         }
         let left = match bookmark {
             Bookmark::Reading { next, last } => next..=last,
             Bookmark::PausedAt(_) => 0..=u32::MAX,
         };
-        let own_rate = if tier == Tier::Local { rate } else { shared.cold().scrub_rate() };
-        let due = now.mono.after(bookmark.pause_nanos(now.wall));
+        let due = now.mono.after(left_nanos(bookmark).unwrap_or(0));
         Self { tier, own_rate, left, request: 0, due, pass: None, owes_pass: false }
     }
 
@@ -129,14 +134,14 @@ impl Scrubber {
             passes.doubt.settle(settles);
             self.owes_pass = self.pass.take().is_some_and(|pass| pass.has_stopped_waiting);
             self.left = 0..=u32::MAX;
-            let bookmark = if self.owes_pass {
-                Bookmark::Reading { next: 0, last: u32::MAX }
+            let (bookmark, pause_nanos) = if self.owes_pass {
+                (Bookmark::Reading { next: 0, last: u32::MAX }, PATIENCE_NANOS)
             } else {
-                Bookmark::paused(now.wall)
+                (Bookmark::paused(now.wall), PAUSE_SECONDS[tier as usize] * SECOND)
             };
             write_bookmark(shared, tier, bookmark);
             passes.finish(self.request);
-            now.mono.after(bookmark.pause_nanos(now.wall).max(PATIENCE_NANOS))
+            now.mono.after(pause_nanos)
         });
         Ok(NextStep::Now)
     }

@@ -16,6 +16,7 @@ macro_rules! also_encrypted {
 
 mod doubt;
 mod losses;
+mod months;
 mod patience;
 mod purge;
 mod refusals;
@@ -51,6 +52,8 @@ thread_local! {
     static ENCRYPTS: Cell<bool> = const { Cell::new(false) };
     /// Whether their settings have `encrypt = true`.
     static HAS_LINE: Cell<bool> = const { Cell::new(false) };
+    /// The `scrub_rate` of their settings.
+    static SCRUB_RATE: Cell<u64> = const { Cell::new(0) };
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -134,7 +137,7 @@ impl Buckets for Arc<Folder> {
             objects: self.clone(),
             settle: SETTLE,
             keep_dead: self.keep_dead,
-            scrub_bytes_per_second: 0,
+            scrub_bytes_per_second: SCRUB_RATE.get(),
             encrypt: HAS_LINE.get(),
         })
     }

@@ -9,7 +9,7 @@ use crate::runtime::SECOND;
 
 fn pause_seconds(Store { shared, .. }: &Store) -> u64 {
     let bookmark = Bookmark::read(&shared.disk, NAMES[0], &shared.seal).unwrap();
-    bookmark.pause_nanos(shared.runtime.now().wall) / SECOND
+    bookmark.pause_nanos(PAUSE_SECONDS[0], shared.runtime.now().wall).unwrap() / SECOND
 }
 
 fn first_pass(store: &Store) -> ScrubReport {
@@ -33,7 +33,7 @@ fn an_interrupted_pass_reads_only_the_packs_that_were_left() {
     let ScrubReport { done_bytes, total_bytes, .. } = first_pass(&store);
     assert!(before > 0);
     assert_eq!([done_bytes, total_bytes], [store.live() - before; 2]);
-    assert!(pause_seconds(&store) > PAUSE_SECONDS / 2);
+    assert!(pause_seconds(&store) > PAUSE_SECONDS[0] / 2);
 }
 
 #[test]
@@ -52,5 +52,5 @@ fn a_damaged_bookmark_begins_a_pause() {
     let (dir, _) = used();
     fs::write(dir.path().join("store").join(NAMES[0]), [7; 300]).unwrap();
     let (store, _) = open(dir.path()).unwrap();
-    assert!(pause_seconds(&store) > PAUSE_SECONDS / 2);
+    assert!(pause_seconds(&store) > PAUSE_SECONDS[0] / 2);
 }
