@@ -46,6 +46,8 @@ mod salvage;
 mod sessions;
 #[path = "replica/spellings.rs"]
 mod spellings;
+#[path = "replica/starts.rs"]
+mod starts;
 #[path = "replica/store.rs"]
 mod store;
 #[path = "../../bftfs-mount/tests/mount/timing.rs"]

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use bftfs_net::Links;
 use bftfs_net::cluster_file::parse_bytes;
-use bftfs_ops::parse_http;
+use bftfs_ops::{parse_http, while_starting};
 use bftfs_proto::types::ReplicaId;
 use clap::Args;
 
@@ -52,7 +52,9 @@ pub fn run(paths: &Paths, id: ReplicaId, options: RunOptions) -> anyhow::Result<
     let socket = options.status_socket.unwrap_or_else(|| paths.data.join("status.sock"));
     let organisations = options.organisation.into_iter().collect();
     let reception = Reception { socket, http: options.http, organisations };
-    let node = Node { reserve_bytes: options.reserve, ..Node::open(paths, id, &options.storage)? };
+    let status = format!("replica {id} opens its store, and does not answer yet");
+    let node = while_starting(&status, || Node::open(paths, id, &options.storage))??;
+    let node = Node { reserve_bytes: options.reserve, ..node };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         let (links, events) = Links::serve_on(&node.file, &node.identity, node.me, options.listen)?;

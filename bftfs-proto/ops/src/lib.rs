@@ -29,7 +29,7 @@ use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{sleep, timeout};
 use tracing::{debug, warn};
 
-pub use service::{notify_ready, notify_stopping};
+pub use service::{notify_ready, notify_stopping, while_starting};
 pub use socket::{AskError, ask};
 
 use metrics::Metrics;

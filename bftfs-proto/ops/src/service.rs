@@ -2,8 +2,10 @@
 
 use std::convert::Infallible;
 use std::future::pending;
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
+use std::{io, thread};
 
 use sd_notify::NotifyState;
 use tokio::time::sleep;
@@ -12,12 +14,36 @@ use tracing::{Level, debug};
 use crate::queue::{Line, Queue};
 use crate::{Operated, OperatorCommand};
 
+/// For how long a start may hold up what the manager starts after it, such as mounts and logins.
+const START_PATIENCE: Duration = Duration::from_secs(10);
+
 /// The messages for the manager. Its socket blocks the sender while it is not read.
 static MESSAGES: OnceLock<Option<Arc<Queue>>> = OnceLock::new();
 
 /// Reports that the process does its work from now on.
 pub fn notify_ready(status: &str) {
     notify(&[NotifyState::Ready, NotifyState::Status(status)]);
+}
+
+/// Does the part of a start that may take days. If it takes more than some seconds, the process is
+/// reported as ready with this status, and the watchdog that this begins is fed until `work` ends.
+/// A start that fails sooner has never been ready.
+///
+/// # Errors
+/// If no thread can be started. `work` is not done then.
+pub fn while_starting<T>(status: &str, work: impl FnOnce() -> T) -> io::Result<T> {
+    let limit = sd_notify::watchdog_enabled().unwrap_or(Duration::MAX);
+    let (working, ended) = mpsc::channel::<Infallible>();
+    let report = move || {
+        while ended.recv_timeout(START_PATIENCE.min(limit / 3)) == Err(RecvTimeoutError::Timeout) {
+            notify(&[NotifyState::Ready, NotifyState::Status(status), NotifyState::Watchdog]);
+        }
+    };
+    thread::scope(|scope| {
+        let _working = working;
+        thread::Builder::new().name("starting".into()).spawn_scoped(scope, report)?;
+        Ok(work())
+    })
 }
 
 /// Reports that the process is about to end, and asks not to be killed within `more` from now.
@@ -57,6 +83,6 @@ fn notify(state: &[NotifyState<'_>]) {
     }
 }
 
-fn unreachable(error: &std::io::Error) {
+fn unreachable(error: &io::Error) {
     debug!("the service manager cannot be reached: {error}");
 }
