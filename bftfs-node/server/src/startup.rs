@@ -4,7 +4,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use anyhow::{anyhow, ensure};
+use anyhow::{anyhow, bail, ensure};
 use bftfs_fs::FileSystem;
 use bftfs_host::{HostSetup, RecoveryError, ReplicaHost};
 use bftfs_net::{Clock, ClusterFile, Identity};
@@ -16,7 +16,6 @@ use bftfs_store::journal::Journal;
 use bftfs_store::{DataError, DataOptions, Owner, Store, StoreBlocks, SyncPolicy};
 use rustix::process::geteuid;
 use tokio::sync::mpsc::UnboundedReceiver;
-use tracing::warn;
 
 use crate::level::levels;
 use crate::site::site;
@@ -72,10 +71,10 @@ impl Node {
     pub fn open(paths: &Paths, me: ReplicaId, storage: &Storage) -> anyhow::Result<Self> {
         let (file, identity) = identify(paths)?;
         let Member { mut file, identity, owner, options } = Member::new(file, identity, me)?;
+        require_owner(&paths.data)?;
         let options = storage.apply(options, &paths.data, &owner)?;
         let alone = file.replicas.len() == 1;
         let options = DataOptions { others: !alone, ..options };
-        warn_of_other_owner(&paths.data);
         let site = site(&paths.data);
         let mut opened = data::open(&site, &owner, &options)?;
         let mut remains = opened.remains(&site.disk)?;
@@ -108,15 +107,18 @@ impl Node {
     }
 }
 
-fn warn_of_other_owner(data: &Path) {
+/// Root could use another user's directory, but that user could not use it afterwards.
+fn require_owner(data: &Path) -> anyhow::Result<()> {
     let owner = data.join("identity").metadata().map(|it| it.uid());
     if let (Ok(owner @ 1..), true) = (owner, geteuid().is_root()) {
         let data = data.display();
-        warn!(
-            "root runs the replica of user {owner}, who cannot use the files that it makes. Before \
-             that user runs it again: chown -R {owner} {data}"
+        bail!(
+            "{data} belongs to user {owner}, who could not use the files that root makes there. \
+             Start the service, or run the replica as that user. If root is to run it from now \
+             on: chown -R root {data}"
         );
     }
+    Ok(())
 }
 
 fn explain(error: RecoveryError, data: &Path) -> anyhow::Error {

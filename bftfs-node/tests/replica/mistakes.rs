@@ -193,6 +193,21 @@ fn a_replica_takes_a_secret_of_root_for_its_group_and_a_subdirectory_of_a_volume
     }
 }
 
+/// Only root can make such files.
+#[test]
+fn root_does_not_run_the_replica_of_another_user() {
+    if !rustix::process::geteuid().is_root() {
+        return;
+    }
+    let mut cluster = Cluster::format(1, None, LEVEL);
+    std::os::unix::fs::chown(cluster.data(0).join("identity"), Some(900), None).unwrap();
+    let child = cluster.command(0).spawn().unwrap();
+    let child = cluster.replicas[0].insert(child);
+    assert!(bftfs_dev::wait_until(PATIENCE, || child.try_wait().unwrap().is_some()), "it runs");
+    assert_eq!(child.wait().unwrap().code(), Some(1));
+    assert!(std::fs::read_to_string(cluster.log(0)).unwrap().contains("belongs to user 900"));
+}
+
 /// Admits carol as an administrator with the id 3. Returns her cluster file.
 fn admit_carol(cluster: &Cluster) -> PathBuf {
     make_client(cluster.dir.path(), "carol", 1).unwrap();
