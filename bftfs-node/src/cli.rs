@@ -186,7 +186,8 @@ enum Command {
     /// Manage a running cluster: clients, replicas, capacity, snapshots and retention
     Admin(Admin),
     /// Give one replica after the other a clean host and a new key, while the cluster runs: what a
-    /// break-in left there ends with the round. Stops with exit code 1 if not all replicas are well
+    /// break-in left there ends with the round. Before each host, the other replicas scrub. Stops
+    /// with exit code 1 if not all replicas are well
     Refresh(Refresh),
     /// Show the cluster as running replicas see it
     Status {

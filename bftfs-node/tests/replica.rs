@@ -42,6 +42,8 @@ mod purge;
 mod requests;
 #[path = "replica/salvage.rs"]
 mod salvage;
+#[path = "replica/scrubs.rs"]
+mod scrubs;
 #[path = "replica/sessions.rs"]
 mod sessions;
 #[path = "replica/spellings.rs"]

@@ -143,6 +143,8 @@ fn use_message(from: Principal, message: &Message, bytes: usize) {
         | Message::Offers(_)
         | Message::AskCondition
         | Message::Condition(_)
+        | Message::Scrub(_)
+        | Message::ScrubProgress(_)
         | Message::Vitals { .. }
         | Message::Lacks(..)
         | Message::Want(_)

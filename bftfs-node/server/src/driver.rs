@@ -291,6 +291,9 @@ impl Driver {
             Event::Message(from, message) if matches!(*message, Message::AskCondition) => {
                 self.inquiries.ask(from, self.replica.tree());
             }
+            Event::Message(from, message) if let Message::Scrub(number) = *message => {
+                self.inquiries.ask_to_scrub(from, number, self.replica.tree());
+            }
             Event::Message(Principal::Replica(id), message)
                 if matches!(*message, Message::Vitals { .. }) =>
             {

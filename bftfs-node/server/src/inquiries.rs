@@ -1,19 +1,25 @@
-//! Answers administrators who ask for the condition of the store, as `bftfs-node refresh` does.
+//! Answers administrators who ask for the condition of the store, or have it scrubbed, as
+//! `bftfs-node refresh` does.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 
-use bftfs_fs::registry;
+use bftfs_fs::{approvals, registry};
 use bftfs_net::Links;
 use bftfs_proto::engine::{Output, To};
-use bftfs_proto::message::Message;
+use bftfs_proto::message::{Message, ScrubProgress};
 use bftfs_proto::types::{Principal, Seq};
 use bftfs_state::Tree;
 use bftfs_store::StoreBlocks;
+use tracing::info;
 
 #[derive(Debug, Default)]
 pub(crate) struct Inquiries {
     askers: BTreeSet<Principal>,
+    /// Those who wait to hear of a scrub, with the number of their question.
+    scrub_askers: BTreeMap<Principal, u64>,
+    /// The last such number of each, and the store's number of the pass that it began.
+    passes: BTreeMap<Principal, (u64, u64)>,
     /// A fetched state that is not stored yet. The replica votes already, but the store finds the
     /// blocks that the transfer has skipped only when it counts the references.
     unstored: Option<Seq>,
@@ -23,10 +29,16 @@ impl Inquiries {
     /// The size of the store tells whether it has guessed contents, so other clients get no answer.
     /// Until a new replica has fetched a state, `tree` has the administrators of the cluster file.
     pub(crate) fn ask(&mut self, from: Principal, tree: &Tree) {
-        if let Principal::Client(id) = from
-            && registry::client(tree, id).and_then(|client| client.rule).is_some_and(|it| it.admin)
-        {
+        if is_administrator(from, tree) {
             self.askers.insert(from);
+        }
+    }
+
+    /// A pass downloads the bucket at its owner's cost. So it takes an administrator who could also
+    /// replace this replica alone, and not merely that of another organisation.
+    pub(crate) fn ask_to_scrub(&mut self, from: Principal, number: u64, tree: &Tree) {
+        if is_administrator(from, tree) && approvals::needed(tree) == 1 {
+            self.scrub_askers.insert(from, number);
         }
     }
 
@@ -52,7 +64,23 @@ impl Inquiries {
             let answer = Message::Condition(blocks.condition(self.has_state(is_ready)));
             mem::take(&mut self.askers).into_iter().for_each(|to| links.send(To::One(to), &answer));
         }
+        for (to, number) in mem::take(&mut self.scrub_askers) {
+            if self.passes.get(&to).is_none_or(|(last, _)| *last != number) {
+                info!("{to} has the store scrubbed");
+                blocks.scrub();
+                self.passes.insert(to, (number, blocks.report().scrub.requested));
+            }
+            let (scrub, (_, pass)) = (blocks.report().scrub, self.passes[&to]);
+            let (read_bytes, is_done) = (scrub.done_bytes, scrub.finished >= pass);
+            let progress = ScrubProgress { number, read_bytes, is_done };
+            links.send(To::One(to), &Message::ScrubProgress(progress));
+        }
     }
+}
+
+fn is_administrator(who: Principal, tree: &Tree) -> bool {
+    let Principal::Client(id) = who else { return false };
+    registry::client(tree, id).and_then(|client| client.rule).is_some_and(|it| it.admin)
 }
 
 #[cfg(test)]

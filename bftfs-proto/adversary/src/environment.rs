@@ -87,6 +87,8 @@ impl Environment {
             | Message::AskMembers(_)
             | Message::AskCondition
             | Message::Condition(_)
+            | Message::Scrub(_)
+            | Message::ScrubProgress(_)
             | Message::Vitals { .. }
             | Message::Lacks(..)
             | Message::Want(_) => {}

@@ -145,5 +145,7 @@ pub(crate) fn kind(message: &Message) -> &'static str {
         Message::AskCondition => "ask-condition",
         Message::Condition(_) => "condition",
         Message::Vitals { .. } => "vitals",
+        Message::Scrub(_) => "scrub",
+        Message::ScrubProgress(_) => "scrub-progress",
     }
 }

@@ -452,7 +452,13 @@ impl Links {
     /// Whether the connection to this replica carries [`Message::Offers`], or there is none.
     #[must_use]
     pub fn has_offers(&self, id: ReplicaId) -> bool {
-        self.shared.peers().replicas.get(&id).is_none_or(|to| to.carries(&Message::Offers(vec![])))
+        self.carries(id, &Message::Offers(vec![]))
+    }
+
+    /// Whether the connection to this replica carries this kind of message, or there is none.
+    #[must_use]
+    pub fn carries(&self, id: ReplicaId, message: &Message) -> bool {
+        self.shared.peers().replicas.get(&id).is_none_or(|to| to.carries(message))
     }
 
     /// Returns how long ago a part of a large message last arrived from each replica.

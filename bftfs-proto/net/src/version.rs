@@ -12,11 +12,13 @@ use crate::cluster_file::ClusterFile;
 /// What `--version` prints after the name of a program: the release, and the newest formats and
 /// level that it knows.
 pub const VERSION: &str =
-    concat!(env!("CARGO_PKG_VERSION"), " (disk 6, archive 2, wire bftfs/7, level 5)");
+    concat!(env!("CARGO_PKG_VERSION"), " (disk 6, archive 2, wire bftfs/8, level 5)");
 
 /// The wire versions that this program speaks, the newest first. None is ever taken out: a peer
 /// that shares none of them would be taken for one of [`FIRST`].
-const SPOKEN: &[&str] = &["bftfs/7", WITHOUT_OFFERS, WITHOUT_COMPLAINTS];
+const SPOKEN: &[&str] = &["bftfs/8", WITHOUT_SCRUBS, WITHOUT_OFFERS, WITHOUT_COMPLAINTS];
+/// The wire version of release 0.5.0.
+const WITHOUT_SCRUBS: &str = "bftfs/7";
 /// The wire version of release 0.4.0.
 const WITHOUT_OFFERS: &str = "bftfs/6";
 /// The wire version of the releases up to 0.3.0, which close a connection for an unknown message.
@@ -81,7 +83,10 @@ pub(crate) fn chosen_name(quic: &quinn::Connection) -> Vec<u8> {
 
 /// Whether the wire version of a connection has this kind of message.
 pub(crate) fn carries(quic: &quinn::Connection, message: &Message) -> bool {
-    use Message::{AskCondition, Condition, Offers, Vitals};
+    use Message::{AskCondition, Condition, Offers, Scrub, ScrubProgress, Vitals};
+    if matches!(message, Scrub(_) | ScrubProgress(_)) {
+        return !is_one_of(quic, &[WITHOUT_SCRUBS, WITHOUT_OFFERS, WITHOUT_COMPLAINTS]);
+    }
     if matches!(message, Offers(_) | AskCondition | Condition(_) | Vitals { .. }) {
         return has_offers(quic);
     }

@@ -500,10 +500,10 @@ async fn a_replica_chooses_a_wire_version_and_tells_the_first_release_what_to_do
     let dir = Dir::new(1);
     let _zero = Node::replica(&dir, 0);
     let alice = support::files(dir.path(), &Subject::Client("alice".into()));
-    let [later, today] = [8, 7].map(|version| format!("bftfs/{version} {}", dir.file().id));
+    let [later, today] = [9, 8].map(|version| format!("bftfs/{version} {}", dir.file().id));
     support::dial_offering(&dir, &alice, 0, &[&later, &today, "bftfs/1"]).await.unwrap();
     let told = support::dial_offering(&dir, &alice, 0, &["bftfs/1"]).await.unwrap_err();
-    assert!(told.contains("speaks bftfs/1 (release 0905bbe) and the other bftfs/7"), "{told}");
+    assert!(told.contains("speaks bftfs/1 (release 0905bbe) and the other bftfs/8"), "{told}");
     assert!(told.contains("docs/upgrading.md"), "{told}");
 }
 
@@ -512,7 +512,7 @@ async fn a_peer_of_one_wire_version_connects_or_learns_that_its_cluster_is_anoth
     let dir = Dir::new(1);
     let _zero = Node::replica(&dir, 0);
     let alice = support::files(dir.path(), &Subject::Client("alice".into()));
-    for version in ["bftfs/5", "bftfs/6", "bftfs/7"] {
+    for version in ["bftfs/5", "bftfs/6", "bftfs/7", "bftfs/8"] {
         let [own, other] = [dir.file().id, Digest::ZERO].map(|id| format!("{version} {id}"));
         support::dial_offering(&dir, &alice, 0, &[&own, version, "bftfs/1"]).await.unwrap();
         let told = support::dial_offering(&dir, &alice, 0, &[&other, version, "bftfs/1"]).await;
@@ -538,8 +538,11 @@ async fn a_client_tells_the_first_release_from_another_cluster() {
 
 #[tokio::test]
 async fn a_replica_gets_only_the_messages_of_its_wire_version() {
-    let all = &["ask", "ask-condition", "complaint", "offers", "vitals"][..];
-    for (version, kinds) in [(5, &all[..1]), (6, &["ask", "complaint"]), (7, all)] {
+    let all = &["ask", "ask-condition", "complaint", "offers", "scrub", "vitals"][..];
+    let without_scrubs = &["ask", "ask-condition", "complaint", "offers", "vitals"];
+    for (version, kinds) in
+        [(5, &all[..1]), (6, &["ask", "complaint"]), (7, without_scrubs), (8, all)]
+    {
         let dir = Dir::new(1);
         let _zero = support::accept_only(&dir, &format!("bftfs/{version} {}", dir.file().id));
         let mut alice = Node::client(&dir, "alice");
@@ -549,7 +552,9 @@ async fn a_replica_gets_only_the_messages_of_its_wire_version() {
         alice.links.send(To::One(R0), &Message::Offers(Vec::new()));
         alice.links.send(To::One(R0), &Message::AskCondition);
         alice.links.send(To::One(R0), &Message::Vitals { clients: Vec::new(), lacks_files: false });
-        assert_eq!(alice.links.has_offers(ReplicaId(0)), version == 7);
+        alice.links.send(To::One(R0), &Message::Scrub(1));
+        assert_eq!(alice.links.has_offers(ReplicaId(0)), version >= 7);
+        assert_eq!(alice.links.carries(ReplicaId(0), &Message::Scrub(1)), version == 8);
         alice.links.send(To::One(R0), &Message::Ask(Tag::Open(5)));
         assert_eq!(alice.links.counters().sent.into_keys().collect::<Vec<_>>(), kinds);
     }

@@ -31,3 +31,14 @@ pub struct ColdObjects {
     /// It encrypts them, so they cannot be read without the secret of its data directory.
     pub are_encrypted: bool,
 }
+
+/// How far a replica is with the pass of scrubbing that an administrator has asked for.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ScrubProgress {
+    /// The number of the question.
+    pub number: u64,
+    /// What the pass has read. Just after the question, it may be what an earlier one has.
+    pub read_bytes: u64,
+    /// The pass has ended, so the [`Condition`] has what it found.
+    pub is_done: bool,
+}

@@ -10,7 +10,7 @@ use bftfs_proto::config::{
 use bftfs_proto::frame::{self, Verified, verify};
 use bftfs_proto::message::{
     Answer, Batch, Body, Complaint, Condition, Data, Decided, Fetch, Lease, Message,
-    OfferedRequest, Read, SlotStatus, Status, Tag,
+    OfferedRequest, Read, ScrubProgress, SlotStatus, Status, Tag,
 };
 use bftfs_proto::types::{ClientId, Principal, ReplicaId, Seq, SessionId, SlotIndex, View, Wall};
 use bftfs_proto::{Digest, codec};
@@ -99,6 +99,7 @@ fn of_replicas() -> Vec<Message> {
         Message::Recall(SessionId(1), 1, Vec::new()),
         Message::Members(Vec::new()),
         Message::Condition(Condition::default()),
+        Message::ScrubProgress(ScrubProgress::default()),
     ]
 }
 
@@ -115,6 +116,7 @@ fn of_clients() -> Vec<Message> {
         Message::Renew(SessionId(1), Lease::default()),
         Message::Dropped(SessionId(1), 1),
         Message::AskCondition,
+        Message::Scrub(1),
     ]
 }
 

@@ -61,6 +61,8 @@ impl Topic {
             // These concern every mount of a client.
             | Message::AskCondition
             | Message::Condition(_)
+            | Message::Scrub(_)
+            | Message::ScrubProgress(_)
             | Message::AskMembers(_)
             | Message::Members(_) => None,
         }

@@ -275,6 +275,8 @@ fn votes_in(cluster: &Digest, message: &Message) -> Vec<DurableVote> {
         | Message::Members(_)
         | Message::AskCondition
         | Message::Condition(_)
+        | Message::Scrub(_)
+        | Message::ScrubProgress(_)
         | Message::Vitals { .. }
         | Message::Lacks(..)
         | Message::Want(_) => Vec::new(),

@@ -76,10 +76,12 @@ impl Kind {
             Message::Request(_) | Message::Offer(..) | Message::Lacks(..) | Message::Want(_) => {
                 Self::Request
             }
-            Message::Read(_) | Message::Ask(_) | Message::Complaint(_) | Message::AskCondition => {
-                Self::Read
-            }
-            Message::Reply(_) | Message::Condition(_) => Self::Reply,
+            Message::Read(_)
+            | Message::Ask(_)
+            | Message::Complaint(_)
+            | Message::AskCondition
+            | Message::Scrub(_) => Self::Read,
+            Message::Reply(_) | Message::Condition(_) | Message::ScrubProgress(_) => Self::Reply,
             Message::Renew(..) | Message::Renewed(..) => Self::Lease,
             Message::Recall(..) | Message::Dropped(..) | Message::Nudge(..) => Self::Recall,
             Message::Members(_) | Message::AskMembers(_) => Self::Members,

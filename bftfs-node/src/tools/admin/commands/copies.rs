@@ -2,7 +2,7 @@
 //!
 //! The word of any other replica stops that, and so does its silence. A faulty replica could thus
 //! stop everything, so the operator may have one ignored. At least f+1 others are still heard, of
-//! which one is correct, unless some run a release that cannot tell.
+//! which one is correct.
 
 use std::collections::BTreeMap;
 
@@ -43,12 +43,7 @@ pub(super) fn check(
             }
             Said::Condition(_) => damage(id, said),
             Said::CannotTell => {
-                warnings.push(format!(
-                    "replica {id} runs an older release, which cannot tell whether it lacks \
-                     blocks or has objects in a bucket: run `bftfs-node scrub` there before each \
-                     round, or upgrade it"
-                ));
-                None
+                Some(format!("replica {id} runs a release that cannot tell what it lacks"))
             }
         };
         if ignored == Some(id) {
@@ -79,12 +74,13 @@ mod tests {
         stored_bytes: 0,
         cold: None,
     };
-    const DOUBTS: [(Said, &str); 5] = [
+    const DOUBTS: [(Said, &str); 6] = [
         (Said::Condition(Condition { needs_scrub: true, ..WHOLE }), "has had damage"),
         (Said::Condition(Condition { lacking_blocks: 1, ..WHOLE }), "lacks at least 1 blocks"),
         (Said::Condition(Condition { bucket_fails: true, ..WHOLE }), "cannot read from its bucket"),
         (Said::Condition(Condition { has_state: false, ..WHOLE }), "has not stored the state"),
         (Said::Nothing, "does not say"),
+        (Said::CannotTell, "runs a release that cannot tell"),
     ];
 
     /// Replicas 1 to 3 say this.
@@ -113,13 +109,5 @@ mod tests {
             let why = checked([whole, said, said], Some(2)).unwrap_err();
             assert!(why.starts_with("replica 3") && !why.contains("replica 2"), "{why}");
         }
-    }
-
-    #[test]
-    fn an_older_replica_causes_a_warning_and_hides_no_damage() {
-        let (whole, old) = (Said::Condition(WHOLE), Said::CannotTell);
-        let warnings = checked([old, whole, whole], None).unwrap();
-        assert!(matches!(&warnings[..], [only] if only.starts_with("replica 1 runs an older")));
-        assert!(checked([old, old, DOUBTS[0].0], None).is_err());
     }
 }

@@ -10,6 +10,7 @@
 //! certificate in the administrator's directory has a key that the cluster does not know.
 
 mod patience;
+mod scrubs;
 
 use std::cell::RefCell;
 use std::cmp::Reverse;
@@ -78,7 +79,8 @@ pub(crate) struct Refresh {
     #[arg(long, value_name = "N")]
     most: Option<usize>,
     /// How long each replica may take to answer, and then to vote. Without this, an hour, which
-    /// begins anew while the replica makes progress in fetching the state
+    /// begins anew while the replica makes progress in fetching the state. A scrub may go so long
+    /// without progress
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     patience: Option<Duration>,
     /// Go on although this replica reports damage or a failing bucket, or does not tell, or the
@@ -197,8 +199,7 @@ impl<'a> Visit<'a> {
     fn refresh(&self, replica: ReplicaId, state: State, done: &mut usize) -> anyhow::Result<()> {
         let started = Instant::now();
         let Agreed { file, .. } = &self.agreed;
-        let absent = (state != State::Due).then_some(replica);
-        self.session.check_presence(file, absent)?;
+        self.check_presence(replica, state)?;
         let mut abandoned = json!(UNKNOWN);
         if state != State::Awaited || answers(&self.session, file, replica).is_err() {
             abandoned = self.prepare(replica, state)?;
@@ -220,6 +221,10 @@ impl<'a> Visit<'a> {
         Ok(())
     }
 
+    fn check_presence(&self, replica: ReplicaId, state: State) -> anyhow::Result<()> {
+        self.session.check_presence(&self.agreed.file, (state != State::Due).then_some(replica))
+    }
+
     /// Checks that the replica's host may be wiped, and reports what that leaves in its bucket.
     fn prepare(&self, replica: ReplicaId, state: State) -> anyhow::Result<Value> {
         let needed = self.session.requests()?.needed;
@@ -229,27 +234,30 @@ impl<'a> Visit<'a> {
              make it. Nothing was changed: replace replica {replica} with `bftfs-certs replica` \
              and `admin replica set`, or let one administrator suffice with `admin approvals 1`"
         );
-        let mut all = self.conditions()?;
-        let own = all[&replica];
-        // Its own damage ends with its host.
-        all.retain(|id, said| *id != replica || *said == Said::CannotTell);
-        match self.check_copies(&all) {
-            Err(_) if self.is_wiped(replica, state) => eprintln!(
-                "warning: other replicas may lack blocks, but the host of replica {replica} is \
-                 wiped already, so it is set up again. Keep its former objects"
-            ),
-            checked => checked?,
+        if self.is_wiped(replica, state) {
+            self.report(replica, "was wiped by an interrupted round, and is set up again");
+            return Ok(json!(UNKNOWN));
+        }
+        // A scrub may take days, so a refusal must come first. It ends earlier doubts.
+        let (own, mut others) = self.conditions_around(replica)?;
+        for said in others.values_mut() {
+            if let Said::Condition(condition) = said {
+                condition.needs_scrub = false;
+            }
+        }
+        self.check_copies(&others)?;
+        self.require_secret(replica, state, own)?;
+        self.scrub_others(replica)?;
+        self.check_presence(replica, state)?;
+        let (own, others) = self.conditions_around(replica)?;
+        self.check_copies(&others)?;
+        if let Some(file) = self.require_secret(replica, state, own)? {
+            self.report(replica, &format!("has the secret of its objects in {}", file.display()));
         }
         let Said::Condition(Condition { cold, .. }) = own else {
-            if own == Said::Nothing {
-                self.require_earlier_check(replica, state, &all)?;
-                eprintln!("replica {replica} does not tell whether it leaves objects in a bucket");
-            }
+            self.report(replica, "does not tell whether it leaves objects in a bucket");
             return Ok(json!(UNKNOWN));
         };
-        if let Some(ColdObjects { name, are_encrypted: true, .. }) = cold {
-            self.require_secret(replica, name)?;
-        }
         // Before the wipe: no later run could tell the name.
         Ok(cold.map_or(Value::Null, |ColdObjects { name, count, bytes, .. }| {
             let name = format!("{:032x}", u128::from_be_bytes(name));
@@ -279,54 +287,55 @@ impl<'a> Visit<'a> {
         [&key.0, address.to_string().as_bytes()].concat()
     }
 
-    /// A change by hand looks like an interrupted round, but nobody has looked for its secret.
-    fn require_earlier_check(
+    /// Whether an earlier round has allowed the wipe. A change by hand looks like an interrupted
+    /// round, but nobody has looked for its secret, or for other copies of its blocks.
+    fn was_checked(&self, replica: ReplicaId, state: State) -> bool {
+        let key = match state {
+            State::Due => return false,
+            State::Begun(key) => key,
+            State::Awaited => self.agreed.file.replicas[replica.0 as usize].key,
+        };
+        fs::read(self.checked_mark(replica)).is_ok_and(|it| it == self.mark_of(replica, key))
+    }
+
+    /// The wipe destroys the secret of objects that may be the last copies of something. Returns
+    /// the copy of it, if the replica has told of one.
+    fn require_secret(
         &self,
         replica: ReplicaId,
         state: State,
-        others: &BTreeMap<ReplicaId, Said>,
-    ) -> anyhow::Result<()> {
-        let encrypts = |said: &Said| match said {
-            Said::Condition(it) => it.cold.is_some_and(|cold| cold.are_encrypted),
-            Said::Nothing | Said::CannotTell => false,
-        };
+        said: Said,
+    ) -> anyhow::Result<Option<PathBuf>> {
         let dir = self.options.dir.join("identities");
-        let key = match state {
-            State::Begun(key) => key,
-            State::Due | State::Awaited => self.agreed.file.replicas[replica.0 as usize].key,
-        };
-        let mark = fs::read(self.checked_mark(replica));
+        let is_ignored = self.options.ignore == Some(replica.0);
         ensure!(
-            !(dir.exists() || others.values().any(encrypts))
-                || state != State::Due && mark.is_ok_and(|it| it == self.mark_of(replica, key))
-                || self.options.ignore == Some(replica.0),
+            said != Said::Nothing || is_ignored || self.was_checked(replica, state),
             "replica {replica} does not tell whether it has encrypted cold packs, whose secret the \
              wipe would destroy. Start it, or finish the change of its key. Or copy its `identity` \
              to {}, and give `--ignore {replica}`",
             dir.display()
         );
-        Ok(())
-    }
-
-    /// The wipe destroys the secret of objects that may be the last copies of something.
-    fn require_secret(&self, replica: ReplicaId, name: [u8; 16]) -> anyhow::Result<()> {
-        let dir = self.options.dir.join("identities");
-        let mut saved = fs::read_dir(&dir).into_iter().flatten().flatten().map(|it| it.path());
-        if let Some(file) = saved.find(|it| saved_seal(it).is_ok_and(|seal| seal.tag == name)) {
-            self.report(replica, &format!("has the secret of its objects in {}", file.display()));
-            return Ok(());
+        // A release that cannot tell does not encrypt.
+        let Said::Condition(Condition { cold: Some(cold), .. }) = said else { return Ok(None) };
+        if !cold.are_encrypted {
+            return Ok(None);
         }
-        let what = format!(
-            "replica {replica} encrypts its cold packs, and {} has no copy of their secret",
-            dir.display()
-        );
-        ensure!(
-            self.options.ignore == Some(replica.0),
-            "{what}. Copy the file `identity` from its data directory there, under a new name, and \
-             run the round again. With `--ignore {replica}`, nobody can read its objects any more"
-        );
-        eprintln!("warning: {what}, which is ignored");
-        Ok(())
+        let mut saved = fs::read_dir(&dir).into_iter().flatten().flatten().map(|it| it.path());
+        let file = saved.find(|it| saved_seal(it).is_ok_and(|seal| seal.tag == cold.name));
+        if file.is_none() {
+            let what = format!(
+                "replica {replica} encrypts its cold packs, and {} has no copy of their secret",
+                dir.display()
+            );
+            ensure!(
+                is_ignored,
+                "{what}. Copy the file `identity` from its data directory there, under a new name, \
+                 and run the round again. With `--ignore {replica}`, nobody can read its objects \
+                 any more"
+            );
+            self.warn_once(&format!("{what}, which is ignored"));
+        }
+        Ok(file)
     }
 
     /// Whether an earlier round has destroyed the replica's copy. One that is silent may have it.
@@ -334,7 +343,16 @@ impl<'a> Visit<'a> {
         let State::Begun(key) = state else { return false };
         let mut next = self.agreed.file.clone();
         next.replicas[replica.0 as usize].key = key;
-        answers(&self.session, &next, replica).is_ok()
+        self.was_checked(replica, state) && answers(&self.session, &next, replica).is_ok()
+    }
+
+    /// What the replica says, and what the others do. Its own damage ends with its host.
+    fn conditions_around(
+        &self,
+        replica: ReplicaId,
+    ) -> anyhow::Result<(Said, BTreeMap<ReplicaId, Said>)> {
+        let mut others = self.conditions()?;
+        Ok((others.remove(&replica).unwrap_or(Said::Nothing), others))
     }
 
     fn conditions(&self) -> anyhow::Result<BTreeMap<ReplicaId, Said>> {
@@ -344,17 +362,25 @@ impl<'a> Visit<'a> {
 
     fn check_copies(&self, answers: &BTreeMap<ReplicaId, Said>) -> anyhow::Result<()> {
         for warning in copies::check(answers, self.options.ignore.map(ReplicaId))? {
-            if self.warned.borrow_mut().insert(warning.clone()) {
-                eprintln!("warning: {warning}");
-            }
+            self.warn_once(&warning);
         }
         Ok(())
     }
 
+    fn warn_once(&self, warning: &str) {
+        if self.warned.borrow_mut().insert(warning.to_owned()) {
+            eprintln!("warning: {warning}");
+        }
+    }
+
+    fn state_bytes(&self) -> anyhow::Result<u64> {
+        let capacity = self.session.read_capacity()?;
+        Ok(capacity.used_bytes.saturating_add(capacity.used_memory_bytes))
+    }
+
     /// Waits until the replica votes, and knows which blocks it lacks. Returns its last answer.
     fn await_state(&self, replica: ReplicaId) -> anyhow::Result<Said> {
-        let (file, capacity) = (self.session.agreed()?.file, self.session.read_capacity()?);
-        let state_bytes = capacity.used_bytes.saturating_add(capacity.used_memory_bytes);
+        let (file, state_bytes) = (self.session.agreed()?.file, self.state_bytes()?);
         let mut patience = Patience::new(self.options.patience, state_bytes);
         let (started, mut next_report, mut stored_bytes) = (Instant::now(), REPORT_PERIOD, 0);
         let mut pause = PERIOD;

@@ -2,7 +2,7 @@
 
 use std::fs::{self, File, Permissions};
 use std::io::Write as _;
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::{FileExt as _, PermissionsExt as _};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -33,6 +33,21 @@ fn while_a_replica_is_in_doubt_a_wiped_host_is_finished_but_no_round_succeeds() 
 
         let said = stops(lab, "", &["--older-than", "100years"])?;
         ensure!(said.contains("replica 1 has had damage"), "none is due: {said}");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_round_wipes_no_silent_replica_whose_next_key_was_made_by_hand() {
+    with_cluster(4, |lab| {
+        let (first, office) = (keys(lab)?, lab.cluster.dir().join("office"));
+        lab.cluster.refresh("", &["--most", "0"])?;
+        let mut certs = command("bftfs-certs", None)?;
+        ensure!(certs.args(["replica", "0", "--dir"]).arg(office).status()?.success());
+        lab.cluster.kill(0)?;
+        let said = stops(lab, "", &["--most", "1"])?;
+        ensure!(said.contains("does not tell whether it has encrypted"), "{said}");
+        ensure!(keys(lab)? == first, "no host was wiped");
         Ok(())
     });
 }
@@ -146,6 +161,29 @@ mod long {
             admin(lab, &[&set[..], &["--address", &moved, "--unchecked"]].concat())?;
             let said = stops(lab, "exit 1", &[])?;
             ensure!(said.contains("does not tell whether it has encrypted"), "{said}");
+            Ok(())
+        });
+    }
+
+    #[test]
+    fn a_round_wipes_no_last_copy_of_which_no_replica_knows() {
+        with_cluster(4, |lab| {
+            let (contents, first) = (write_cold_file(lab, false)?, keys(lab)?);
+            // The probe reads only the first byte of an object, so it does not notice this.
+            for id in 1..4 {
+                for object in fs::read_dir(objects(lab, id)?)? {
+                    let object = File::options().write(true).open(object?.path())?;
+                    object.write_all_at(&[0; 64], object.metadata()?.len() / 2)?;
+                }
+            }
+            let said = stops(lab, "", &["--most", "1"])?;
+            ensure!(said.contains("after 0 of 4") && keys(lab)? == first, "{said}");
+
+            // Replica 0 repairs the others, and the scrubs of a later round end their doubt.
+            let is_refreshed = || lab.cluster.refresh("", &["--most", "1"]).is_ok();
+            ensure!(wait_until(bound(PATIENCE), is_refreshed), "every round stops");
+            let mount = lab.mount("reader", MountMode::Strict)?;
+            ensure!(fs::read(mount.point().join("file"))? == contents, "the file is whole");
             Ok(())
         });
     }

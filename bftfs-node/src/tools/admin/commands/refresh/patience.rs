@@ -1,4 +1,4 @@
-//! How long a round waits for a replica that fetches the state.
+//! How long a round waits for a replica that fetches the state, or scrubs.
 
 use std::time::Duration;
 
@@ -12,6 +12,8 @@ const COUNTED_BYTES: u64 = 1 << 40;
 /// Times count from the beginning of the wait.
 pub(super) struct Patience {
     end: Duration,
+    /// What is left at least after progress.
+    renewal: Duration,
     counted_bytes: u64,
     /// No claim above this is believed.
     credible_bytes: u64,
@@ -26,7 +28,16 @@ impl Patience {
         let credible_bytes = if given.is_some() { 0 } else { state_bytes.saturating_mul(2) };
         let hours = u32::try_from(1 + state_bytes / COUNTED_BYTES).unwrap_or(u32::MAX);
         let counting = given.is_none().then(|| USUAL * hours);
-        Self { end: given.unwrap_or(USUAL), counted_bytes: 0, credible_bytes, counting }
+        let end = given.unwrap_or(USUAL);
+        Self { end, renewal: USUAL, counted_bytes: 0, credible_bytes, counting }
+    }
+
+    /// A scrub keeps its rate, so it may take much longer than a transfer, and a time that is
+    /// `given` begins anew with progress too. It shows none while it counts references.
+    pub(super) fn for_scrub(given: Option<Duration>, state_bytes: u64) -> Self {
+        let usual = Self::new(None, state_bytes);
+        let renewal = given.or(usual.counting).unwrap_or(USUAL);
+        Self { end: renewal, renewal, ..usual }
     }
 
     /// The replica votes. Its store grows no more while it finds out what it lacks.
@@ -38,7 +49,7 @@ impl Patience {
     pub(super) fn note(&mut self, now: Duration, stored_bytes: u64) {
         let bytes = stored_bytes.min(self.credible_bytes);
         if bytes.saturating_sub(self.counted_bytes) >= STEP_BYTES {
-            (self.counted_bytes, self.end) = (bytes, self.end.max(now + USUAL));
+            (self.counted_bytes, self.end) = (bytes, self.end.max(now + self.renewal));
         }
     }
 
@@ -74,6 +85,16 @@ mod tests {
     #[test]
     fn a_given_time_is_not_extended() {
         assert_eq!(minutes(Some(Duration::from_mins(90)), |minute| minute * GIB), Some(90));
+    }
+
+    #[test]
+    fn a_scrub_may_go_without_progress_for_the_given_time_or_for_counting() {
+        let hours = Duration::from_hours;
+        for (given, left) in [(None, 6), (Some(hours(3)), 3)] {
+            let mut patience = Patience::for_scrub(given, 5 << 40);
+            patience.note(hours(2), GIB);
+            assert_eq!(patience.left(hours(2)), hours(left));
+        }
     }
 
     #[test]
