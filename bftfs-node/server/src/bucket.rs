@@ -2,6 +2,7 @@
 //!
 //! Nothing here verifies bytes. The store does, by their digests.
 
+mod answers;
 mod credentials;
 mod directory;
 mod http;
@@ -41,8 +42,8 @@ const DISK_THREADS_MAX: usize = 32;
 
 impl ColdSettings {
     pub(crate) fn open(&self) -> anyhow::Result<OpenBucket> {
-        let Self { settle, keep_dead, scrub_bytes_per_second, encrypt, .. } = *self;
-        let objects = Arc::new(Bucket::open(self)?);
+        let Self { settle, keep_dead, scrub_bytes_per_second, .. } = *self;
+        let (objects, encrypt) = (Arc::new(Bucket::open(self)?), self.encrypts());
         Ok(OpenBucket { objects, settle, keep_dead, scrub_bytes_per_second, encrypt })
     }
 }

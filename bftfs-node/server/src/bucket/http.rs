@@ -18,6 +18,7 @@ use object_store::client::{
 use reqwest::header::RANGE;
 use reqwest::{Certificate, Method, StatusCode, redirect};
 
+use super::answers;
 use super::settings::Server;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -54,9 +55,9 @@ impl Http {
     }
 
     async fn exchange(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let asked = range_bytes(&request);
+        let (asked, method) = (range_bytes(&request), request.method().clone());
         // An upload is answered only after its last byte.
-        let is_upload = request.method() == Method::PUT;
+        let is_upload = method == Method::PUT;
         let answer = HttpService::call(&self.client, request);
         let answer = if is_upload { answer.await } else { self.promptly(answer).await? };
         let (head, body) = answer?.into_parts();
@@ -75,6 +76,8 @@ impl Http {
                     let why = format!("the answer ({}) is too long", head.status);
                     return Err(HttpError::new_boxed(HttpErrorKind::Decode, why.into()));
                 }
+                answers::check(&method, &bytes)
+                    .map_err(|why| HttpError::new_boxed(HttpErrorKind::Decode, why.into()))?;
                 bytes
             }
         };

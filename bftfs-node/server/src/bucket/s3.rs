@@ -111,7 +111,7 @@ impl S3 {
         let list = |bucket: AmazonS3| async move {
             Ok(bucket.list_paginated(Some(prefix), options.clone()).await?)
         };
-        let page = self.clients.call(list).await?;
+        let page = self.clients.call(list).await.map_err(fault_of_listing)?;
         let stamped = |ObjectMeta { location, size, last_modified: time, .. }| {
             let name = location.as_ref().strip_prefix(prefix)?.to_owned();
             Some((name, (size, time.timestamp(), time.timestamp_subsec_nanos().into())))
@@ -148,7 +148,9 @@ fn kind_of(error: &object_store::Error) -> ObjectFailure {
         // Insufficient Storage.
         Some((507, _)) => ObjectFailure::Refused,
         Some((500, _)) => ObjectFailure::Broken,
-        Some((400, Some("RequestTimeout")) | (408 | 409 | 429 | 502.., _)) => ObjectFailure::Busy,
+        Some((400, Some("RequestTimeout" | "IncompleteBody")) | (408 | 409 | 429 | 502.., _)) => {
+            ObjectFailure::Busy
+        }
         Some(_) => ObjectFailure::Refused,
         None => match causes(error).find_map(|it| it.downcast_ref().map(HttpError::kind)) {
             Some(HttpErrorKind::Connect | HttpErrorKind::Timeout) => ObjectFailure::Busy,
@@ -169,6 +171,16 @@ fn fault_of_head(error: object_store::Error) -> ObjectError {
         unavailable(&error)
     );
     ObjectError { kind: ObjectFailure::Refused, why }
+}
+
+/// A listing names no object, so none can be lost.
+fn fault_of_listing(error: ObjectError) -> ObjectError {
+    if error.kind != ObjectFailure::Lost {
+        return error;
+    }
+    let why = "the server takes `bucket` for the name of an object: write `endpoint` without the \
+               name of the bucket";
+    ObjectError { kind: ObjectFailure::Refused, why: why.into() }
 }
 
 pub(super) fn causes(error: &object_store::Error) -> impl Iterator<Item = &(dyn Error + 'static)> {
@@ -196,17 +208,33 @@ fn unavailable(error: &object_store::Error) -> BucketError {
         }
         return BucketError::Unavailable(reason);
     };
-    let advice = match status.as_u16() {
-        _ if code == Some("RequestTimeTooSkewed") => ": check this machine's clock",
-        _ if code == Some("InvalidObjectState") => ": keep the objects out of archive classes",
-        _ if code == Some("ExpiredToken") => ": write new credentials into the file of settings",
-        300..=399 => ": redirects are not followed, so check `endpoint` and `region`",
-        400 => ": check `region` and this machine's clock, or try `checksum = false`",
-        401 | 403 => ": check the keys, their permissions and the bucket's quota",
-        404 => ": check `endpoint` and `bucket`",
-        501 => ": try `checksum = false`",
+    let shown = code.map(|code| format!(" ({code})")).unwrap_or_default();
+    let advice = advice(status, code.unwrap_or_default());
+    BucketError::Unavailable(format!("the server answered {status}{shown}{advice}"))
+}
+
+/// Providers differ in the status that they give to a cause, so the code decides first.
+fn advice(status: StatusCode, code: &str) -> &'static str {
+    match (status.as_u16(), code) {
+        (_, "RequestTimeTooSkewed") => ": check this machine's clock",
+        (_, "InvalidObjectState") => ": keep the objects out of archive classes",
+        (_, "ExpiredToken") => ": write new credentials into the file of settings",
+        (_, "RequestTimeout" | "IncompleteBody") => ": the request did not arrive whole",
+        (_, "SecondLevelDomainForbidden" | "PathStyleDomainForbidden") => {
+            ": this provider takes no path-style requests, and bftfs sends no others: use another"
+        }
+        _ if status == StatusCode::INSUFFICIENT_STORAGE || code.contains("Quota") => {
+            ": the bucket is full: raise its quota, or make room"
+        }
+        (300..=399, _) => ": redirects are not followed, so check `endpoint` and `region`",
+        (400, _) => ": check `region` and this machine's clock, or try `checksum = false`",
+        (401 | 403, _) => ": check the keys, their permissions and the bucket's quota",
+        (404, _) => ": check `endpoint` and `bucket`",
+        (413, _) => {
+            ": let the server and any proxy before it take uploads of 80 MiB, or more with a \
+             larger --pack-size"
+        }
+        (501, _) => ": try `checksum = false`",
         _ => "",
-    };
-    let code = code.map(|code| format!(" ({code})")).unwrap_or_default();
-    BucketError::Unavailable(format!("the server answered {status}{code}{advice}"))
+    }
 }

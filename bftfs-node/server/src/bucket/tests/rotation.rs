@@ -61,7 +61,8 @@ impl Provider {
                 let (status, body) = match after("range: ") {
                     _ if who != *valid.lock() => ("400 Bad", "<Code>ExpiredToken</Code>"),
                     Some(_) => ("206 Partial Content\r\ncontent-range: bytes 0-0/1", "x"),
-                    None => ("200 OK\r\netag: 0", "<ListBucketResult/>"),
+                    None if head.starts_with("GET") => ("200 OK", "<ListBucketResult/>"),
+                    None => ("200 OK\r\netag: 0", ""),
                 };
                 seen.lock().push(who);
                 let more = format!("connection: close\r\ncontent-length: {}", body.len());
