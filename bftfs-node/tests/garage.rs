@@ -10,7 +10,7 @@ use std::process::Command;
 use std::time::Duration;
 use std::{env, fs, thread};
 
-use bftfs_dev::{BucketFault, Garage, Proxy};
+use bftfs_dev::{BucketFault, Garage, Proxy, write_private};
 use bftfs_node_server::bucket::{Bucket, ColdSettings};
 use bftfs_store::bucket::{BucketCalls as _, BucketError};
 use bytes::Bytes;

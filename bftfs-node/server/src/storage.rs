@@ -65,8 +65,9 @@ impl Storage {
 }
 
 fn enable_cold(settings: &Path, data: &Path, owner: &Owner) -> anyhow::Result<()> {
-    let encrypts = ColdSettings::load(settings)?.encrypt;
-    let format = if encrypts { ENCRYPTING_FORMAT } else { COLD_FORMAT };
+    let cold = ColdSettings::load(settings)?;
+    cold.check_private(settings)?;
+    let format = if cold.encrypts() { ENCRYPTING_FORMAT } else { COLD_FORMAT };
     ensure!(data::raise_if_empty(&site(data), owner, format)? >= COLD_FORMAT, COLD_NEEDS_LEVEL);
     let _lock = system::disk(data).lock()?;
     let failed = || format!("cannot note the place of cold packs in {}", data.display());

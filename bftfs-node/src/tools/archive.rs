@@ -28,6 +28,12 @@ const MAGIC: [u8; 8] = *b"bftfs-AR";
 const VERSION: u32 = 2;
 const BUFFER: usize = 1 << 20;
 
+/// Whether a file begins as an archive does.
+pub(crate) fn is_archive(path: &Path) -> bool {
+    let mut start = [0; MAGIC.len()];
+    File::open(path).and_then(|mut file| file.read_exact(&mut start)).is_ok() && start == MAGIC
+}
+
 /// The header of an archive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Head {

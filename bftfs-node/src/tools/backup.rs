@@ -6,9 +6,9 @@
 //! `remote` in a bucket. With a `key`, its files are `encrypted`.
 
 mod address;
-mod age;
 mod calendar;
 mod catalog;
+mod changes;
 mod command;
 mod directory;
 mod encrypted;
@@ -19,11 +19,13 @@ mod key;
 mod local;
 mod packs;
 mod prune;
+mod records;
 #[cfg_attr(not(feature = "cold"), path = "backup/remote/absent.rs")]
 mod remote;
 mod restore;
 mod salvage;
 mod series;
+mod share;
 mod summary;
 mod take;
 #[cfg(test)]

@@ -27,6 +27,7 @@ fn is_data(name: &str) -> bool {
     matches!(name, "identity" | "kept" | "journal" | "store" | "evidence" | "catalogs")
         || matches!(name, "parting" | "parting.toml" | "promises-ended" | "restored.txt")
         || name.strip_prefix("backup-key-").is_some_and(is_hash)
+        || name.strip_prefix("backup-place-").is_some_and(is_hash)
         || name.ends_with(".sock")
 }
 

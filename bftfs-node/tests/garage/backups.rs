@@ -17,13 +17,14 @@ use serde_json::Value;
 use super::*;
 
 const BACKUP: &str = "backup --cluster c/cluster.toml --data c/replica-0/data --to";
+const PLAIN: &str = "encrypt = false";
 const BLOCK: usize = 32 << 10;
 
 impl Site {
-    /// Starts one replica, and writes the file `b.toml` for the bucket.
-    fn cluster(&self) -> DevCluster {
-        let settings = self.garage.settings(&self.proxy).unwrap() + "prefix = 'one/two'";
-        fs::write(self.dir.path().join("b.toml"), settings).unwrap();
+    /// Starts one replica, and writes the file `b.toml` for the bucket, with this line.
+    fn cluster(&self, line: &str) -> DevCluster {
+        let settings = self.garage.settings(&self.proxy).unwrap() + "prefix = 'one/two'\n";
+        write_private(&self.dir.path().join("b.toml"), &(settings + line)).unwrap();
         let options = UpOptions { replicas: 1, ..UpOptions::new(&self.dir.path().join("c")) };
         let cluster = DevCluster::up(&options).unwrap();
         fs::copy(cluster.cluster_file(), self.dir.path().join("old.toml")).unwrap();
@@ -78,8 +79,8 @@ fn refuses_other_keys(site: &Site, settings: &Path, line: &str) {
     let text = fs::read_to_string(settings).unwrap();
     let other = String::from_utf8(site.node("backup new-key").output().unwrap().stdout).unwrap();
     let sent = site.proxy.written_bytes();
-    for wrong in ["", &other, "\nencrypt = true", "\nencryption_key = ''"] {
-        fs::write(site.dir.path().join("wrong.toml"), text.replace(line, wrong)).unwrap();
+    for wrong in ["", &other, "\nencrypt = false", "\nencrypt = true", "\nencryption_key = ''"] {
+        write_private(&site.dir.path().join("wrong.toml"), &text.replace(line, wrong)).unwrap();
         let verify = "backup verify --signed-by old.toml";
         for (command, code) in [(BACKUP, 1), ("backup prune --keep 1", 1), (verify, 2)] {
             let output = site.node(&format!("{command} wrong.toml")).output().unwrap();
@@ -93,13 +94,17 @@ fn refuses_other_keys(site: &Site, settings: &Path, line: &str) {
 /// Returns how many objects had the mark, which is in the name and the contents of a file.
 fn use_backups(is_encrypted: bool) -> usize {
     let site = Site::new();
-    let (cluster, settings) = (site.cluster(), site.dir.path().join("b.toml"));
-    let mut line = String::new();
+    let (cluster, settings) = (site.cluster(""), site.dir.path().join("b.toml"));
+    let (bare, refused) =
+        (fs::read_to_string(&settings).unwrap(), site.node(BACKUP).arg("b.toml").output());
+    let said = String::from_utf8(refused.unwrap().stderr).unwrap();
+    assert!(said.contains("`bftfs-node backup new-key >>b.toml`"), "{said}");
+    assert_eq!(site.proxy.written_bytes(), 0);
+    let mut line = format!("\n{PLAIN}");
     if is_encrypted {
         line = String::from_utf8(site.node("backup new-key").output().unwrap().stdout).unwrap();
-        fs::write(&settings, fs::read_to_string(&settings).unwrap() + " # comment" + &line)
-            .unwrap();
     }
+    fs::write(&settings, format!("{bare}# comment{line}")).unwrap();
     let [file, certificate, key] = cluster.client_files("dev");
     let client = ClientHandle::spawn(&file, &certificate, &key).unwrap();
     let call = |operation| {
@@ -130,6 +135,9 @@ fn use_backups(is_encrypted: bool) -> usize {
     let marks = count_marks(&settings, &below);
     if is_encrypted {
         refuses_other_keys(&site, &settings, &line);
+    } else {
+        // Only `backup` needs the line.
+        fs::write(&settings, bare).unwrap();
     }
     // These fill the first part of a listing.
     let bucket = site.open(|text| text + "prefix = 'one/two'");
@@ -163,7 +171,7 @@ fn use_backups(is_encrypted: bool) -> usize {
 #[test]
 fn only_a_killed_command_leaves_its_lock() {
     let site = Site::new();
-    let (_cluster, pipe) = (site.cluster(), site.dir.path().join("pipe"));
+    let (_cluster, pipe) = (site.cluster(PLAIN), site.dir.path().join("pipe"));
     site.json(&format!("{BACKUP} b.toml"));
     mkfifoat(CWD, &pipe, Mode::RWXU).unwrap();
     let end = |hangups: &str, signals: &[Signal]| {
@@ -173,6 +181,8 @@ fn only_a_killed_command_leaves_its_lock() {
         job.arg(format!("--{hangups}-signal=HUP")).arg(node.get_program()).args(node.get_args());
         let mut job = job.current_dir(&site.dir).spawn().unwrap();
         let _open = File::options().write(true).open(&pipe).unwrap();
+        let unlock = site.node(&format!("backup unlock b.toml {}", site.locks()[0])).output();
+        assert!(String::from_utf8_lossy(&unlock.unwrap().stderr).contains("still runs"));
         signals.iter().for_each(|signal| kill_process(Pid::from_child(&job), *signal).unwrap());
         assert_eq!(job.wait().unwrap().signal(), signals.last().map(|it| it.as_raw()));
         site.locks()
@@ -185,4 +195,15 @@ fn only_a_killed_command_leaves_its_lock() {
     assert_eq!(locks_after(Signal::KILL).len(), 1);
     site.json("backup prune b.toml");
     assert_eq!(site.locks(), [""; 0]);
+}
+
+#[test]
+fn a_bucket_that_has_lost_its_backups_is_refused() {
+    let site = Site::new();
+    let (_cluster, line) = (site.cluster(PLAIN), format!("{BACKUP} b.toml"));
+    site.json(&line);
+    site.garage.lose_objects().unwrap();
+    let said = String::from_utf8(site.node(&line).output().unwrap().stderr).unwrap();
+    assert!(said.contains("is empty now"), "{said}");
+    site.json(&format!("{line} --new-series"));
 }

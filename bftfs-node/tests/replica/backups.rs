@@ -4,10 +4,12 @@ use std::fs;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bftfs_certs::{former_cluster_path, renew_id};
+use bftfs_dev::write_private;
 use bftfs_fs::{RegisteredClient, Response, Rule};
 use bftfs_net::ClusterFile;
 use bftfs_proto::types::ClientId;
 
+use super::commands::{node, said};
 use super::*;
 
 /// The output of a command, or its exit code and its error.
@@ -105,7 +107,11 @@ fn an_idle_cluster_is_restored_with_all_that_it_acknowledged() {
     let former = cluster.renew();
     let kept = former.file_name().unwrap().to_str().unwrap();
     assert!(refusal(&cluster.backups(), &present).contains(kept));
-    assert!(refusal(&present, &former).contains("only `bftfs-node format --import` takes it"));
+    let archive = cluster.dir.path().join("archive");
+    fs::write(&archive, b"bftfs-AR\x02\0\0\0").unwrap();
+    assert!(refusal(&archive, &former).contains("only `bftfs-node format --import` takes it"));
+    let said = refusal(&present, &former);
+    assert!(said.contains("as the settings of backups") && !said.contains("archive"), "{said}");
     let said = cluster.restore_all(&former);
     let facts = ["cluster", "time", "digest"].map(|field| made[field].as_str().unwrap());
     let clients =
@@ -134,7 +140,7 @@ fn status_names_the_replicas_that_began_with_another_state() {
     cluster.wait_until(0, |status| summary(status).starts_with("Healthy"));
     cluster.back_up(0, "1min").unwrap();
     let older = cluster.dir.path().join("older");
-    fs::rename(cluster.backups(), &older).unwrap();
+    run(Command::new("cp").arg("-a").arg(cluster.backups()).arg(&older)).unwrap();
     mkdir(&cluster.client("alice"), "newer").unwrap();
     cluster.back_up(0, "1min").unwrap();
     cluster.lose_all();
@@ -212,25 +218,58 @@ fn backups_under_load_are_listed_verified_and_pruned() {
 }
 
 #[test]
-fn prune_asks_whether_m_means_minutes() {
+fn prune_refuses_a_period_that_could_mean_minutes_or_months() {
     let cluster = Cluster::start(1);
-    cluster.back_up(0, "1min").unwrap();
-    let name = cluster.back_up(0, "1min").unwrap()["name"].as_str().unwrap().to_owned();
-    // script(1) gives the command a terminal.
-    let prune = |answer: &str, arguments: &str| {
-        let (node, dir) = (env!("CARGO_BIN_EXE_bftfs-node"), cluster.backups());
-        let prune = format!("{node} backup prune {} --keep-within {arguments}", dir.display());
-        let line = format!("echo {answer} | script -qec '{prune}' /dev/null");
-        run(Command::new("sh").args(["-c", &line]))
-    };
-    let (_, said) = prune("n", &format!("1y6m {name}")).unwrap_err();
-    assert!(said.contains("Write 1y6min for minutes, or 1y6months for months"), "{said}");
-    assert!(cluster.keep("list", &[]).unwrap().contains(&name), "{said}");
-    for arguments in ["6m --dry-run", "6m </dev/null", "6m >/dev/null", "6m --json", "6min"] {
-        let (said, warns) = (prune("n", arguments).unwrap(), arguments != "6min");
-        assert!(said.contains("months") == warns && !said.contains("[y/N]"), "{said}");
+    for _ in 0..2 {
+        cluster.back_up(0, "1min").unwrap();
     }
-    assert!(prune("y", &format!("6m {name}")).unwrap().contains(&format!("removed {name}")));
+    let listed = cluster.keep("list", &[]);
+    for period in ["0m", "1y6m", "1M"] {
+        let (code, said) = cluster.keep("prune", &["--keep-within", period]).unwrap_err();
+        assert!(code == 2 && said.contains("write min or months"), "{said}");
+    }
+    cluster.keep("prune", &["--keep-within", "1month"]).unwrap();
+    assert_eq!(cluster.keep("list", &[]), listed);
+}
+
+#[test]
+fn a_place_that_has_had_backups_and_is_empty_is_refused() {
+    let cluster = Cluster::start(1);
+    let (top, key) = (cluster.dir.path(), said(&mut node(&cluster, "backup new-key")).1);
+    let key = key.lines().find(|line| line.starts_with("encryption_key")).unwrap();
+    write_private(&top.join("b.toml"), &format!("directory = 'disk/b'\n{key}")).unwrap();
+    let back_up = |more: &str| {
+        said(&mut node(&cluster, &format!("backup --dir . --data replica-0/data --to {more}")))
+    };
+    for (to, away) in [("disk", "first"), ("disk/a", "second"), ("b.toml", "third")] {
+        assert_eq!(back_up(to).0, 0);
+        fs::rename(top.join("disk"), top.join(away)).unwrap();
+        fs::create_dir(top.join("disk")).unwrap();
+        let (code, text) = back_up(to);
+        assert!(code == 1 && text.contains("is empty now: mount its disk"), "{text}");
+        assert_eq!(fs::read_dir(top.join("disk")).unwrap().count(), 0);
+        // Two disks that take turns need the option once.
+        assert_eq!(back_up(&format!("{to} --new-series")).0, 0);
+        fs::remove_dir_all(top.join("disk")).unwrap();
+        fs::rename(top.join(away), top.join("disk")).unwrap();
+        assert_eq!(back_up(to).0, 0);
+    }
+}
+
+#[test]
+fn the_next_backup_repairs_a_rotten_one() {
+    let cluster = Cluster::start(1);
+    tools::write_file(&cluster.client("alice"), "file", &[7; 30_000]);
+    cluster.back_up(0, "1min").unwrap();
+    let packs = store::files_ending(&cluster.backups(), "pack");
+    let pack = packs.iter().max_by_key(|pack| pack.metadata().unwrap().len()).unwrap();
+    let mut bytes = fs::read(pack).unwrap();
+    bytes[1000] ^= 1;
+    fs::write(pack, bytes).unwrap();
+    let made = cluster.back_up(0, "1min").unwrap();
+    assert_eq!(made["repaired_blocks"], 1);
+    let (name, file) = (made["name"].as_str().unwrap(), cluster_path(cluster.dir.path()));
+    cluster.keep("verify", &[name, "--signed-by", file.to_str().unwrap()]).unwrap();
 }
 
 #[test]
@@ -248,9 +287,9 @@ fn the_address_of_another_machine_is_not_taken_for_a_directory() {
         assert!(!is_made && said.contains(advice), "{said}");
     }
     assert_eq!(fs::read_dir(&here).unwrap().count(), 0);
-    for (to, warns) in [("./s3://b/c", false), ("s3://b/c", true), ("12:00/a@b:c", false)] {
+    for (to, is_local) in [("./s3://b/c", true), ("s3://b/c", false), ("12:00/a@b:c", true)] {
         let (is_made, said) = back_up(to);
-        assert!(is_made && said.contains("on this machine") == warns, "{to}: {said}");
+        assert_eq!(is_made, is_local, "{to}: {said}");
     }
 }
 
@@ -262,7 +301,14 @@ fn a_backup_leaves_its_time_for_prometheus() {
     let mut backup = Command::new(env!("CARGO_BIN_EXE_bftfs-node"));
     backup.args(["backup", "--json", "--to"]).arg(cluster.backups()).arg("--metrics").arg(&path);
     backup.arg("--cluster").arg(cluster_path(cluster.dir.path())).arg("--data");
+    let fails = || {
+        let line = "backup --dir . --data replica-0/data --to s3://b --metrics backup.prom";
+        assert_eq!(said(&mut node(&cluster, line)).0, 1);
+    };
+    fails();
+    assert!(fs::read_to_string(&path).unwrap().ends_with("\nbftfs_backup_timestamp_seconds 0\n"));
     let made: Value = serde_json::from_str(&run(backup.arg(cluster.data(0))).unwrap()).unwrap();
+    fails();
     let time = humantime::parse_rfc3339(made["time"].as_str().unwrap()).unwrap();
     let seconds = time.duration_since(std::time::UNIX_EPOCH).unwrap().as_secs();
     let text = fs::read_to_string(&path).unwrap();

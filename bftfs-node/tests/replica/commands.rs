@@ -159,17 +159,17 @@ fn nothing_is_called_proven_after_a_file_that_is_no_proof() {
 }
 
 #[test]
-fn a_secret_key_that_everybody_may_read_brings_a_warning() {
+fn a_secret_key_that_everybody_may_read_is_refused_for_new_objects() {
     let cluster = Cluster::format(1, None, LEVEL);
-    let path = cluster.dir.path().join("cold.toml");
+    let path = cluster.dir.path().join("b.toml");
     let server = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let endpoint = format!("endpoint = 'http://{}'", server.local_addr().unwrap());
-    fs::write(&path, endpoint + "\nbucket = 'a'\naccess_key = 'b'\nsecret_key = 'c'").unwrap();
-    for (mode, warnings) in [(0o644, 1), (0o640, 0)] {
-        fs::set_permissions(&path, Permissions::from_mode(mode)).unwrap();
-        let line = "format --dir replica-0 --data new --import none --cold cold.toml";
-        let (_, text) = said(&mut node(&cluster, line));
-        assert_eq!(text.matches("chmod o-r").count(), warnings, "{text}");
+    let keys = "\nbucket = 'a'\naccess_key = 'b'\nsecret_key = 'c'\nencrypt = false";
+    fs::write(&path, endpoint + keys).unwrap();
+    fs::set_permissions(&path, Permissions::from_mode(0o644)).unwrap();
+    for line in ["run --dir replica-0 --id 0 --cold b.toml", "backup --dir . --to b.toml"] {
+        let (code, text) = said(&mut node(&cluster, &format!("{line} --data replica-0/data")));
+        assert!(code == 1 && text.contains("run `chmod o-rw b.toml`"), "{text}");
     }
 }
 

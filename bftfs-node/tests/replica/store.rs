@@ -287,7 +287,8 @@ fn unknown_objects_are_shown_and_a_scrub_removes_them_on_request() {
 fn refusing_server(settings: &Path, objects: Vec<PathBuf>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let endpoint = format!("endpoint = 'http://{}'", listener.local_addr().unwrap());
-    fs::write(settings, endpoint + "\nbucket = 'b'\naccess_key = 'a'\nsecret_key = 's'").unwrap();
+    let keys = "\nbucket = 'b'\naccess_key = 'a'\nsecret_key = 's'\nencrypt = false";
+    bftfs_dev::write_private(settings, &(endpoint + keys)).unwrap();
     std::thread::spawn(move || {
         for mut stream in listener.incoming().map(Result::unwrap) {
             let lines = BufReader::new(&stream).lines().map_while(Result::ok);

@@ -2,9 +2,10 @@
 
 mod proxy;
 
-use std::fs;
-use std::io::{BufRead as _, BufReader};
+use std::fs::{self, Permissions};
+use std::io::{self, BufRead as _, BufReader};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -15,6 +16,12 @@ pub use self::proxy::{BucketFault, Proxy};
 use crate::ports::free_ports;
 
 const SCRIPT: &str = include_str!("../../garage");
+
+/// Writes a file of settings that only its owner can read, as replicas and backups demand.
+pub fn write_private(path: &Path, text: &str) -> io::Result<()> {
+    fs::write(path, text)?;
+    fs::set_permissions(path, Permissions::from_mode(0o600))
+}
 
 /// A server with one bucket. It ends when this is dropped, or with this process.
 #[derive(Debug)]

@@ -30,7 +30,7 @@ mod versions;
 pub use bftfs_net::Durability;
 pub use binaries::{command, find};
 pub use cluster::{DevCluster, Lie, ReplicaReport, UpOptions};
-pub use garage::{BucketFault, Garage, Proxy};
+pub use garage::{BucketFault, Garage, Proxy, write_private};
 pub use log_pipe::LogPipe;
 pub use mount::{MountGuard, MountMode, MountRequest, is_mounted, unmount};
 pub use ports::free_ports;

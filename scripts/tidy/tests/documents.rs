@@ -25,7 +25,7 @@ pub(crate) fn missing_names(files: &[Text]) -> Vec<String> {
 /// Options in documents that no source has, as text or as a field of a command line.
 pub(crate) fn missing_options(files: &[Text]) -> Vec<String> {
     /// Of docker, kubectl, git, rsync, rclone and getfattr.
-    const FOREIGN: [&str; 15] = [
+    const FOREIGN: [&str; 16] = [
         "no-super",
         "no-o",
         "cap-add",
@@ -40,6 +40,7 @@ pub(crate) fn missing_options(files: &[Text]) -> Vec<String> {
         "no-implied-dirs",
         "no-unicode-normalization",
         "vfs-cache-mode",
+        "s3-version-at",
         "from-file",
     ];
     let (documents, sources): (Vec<_>, Vec<_>) =

@@ -7,7 +7,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use bftfs_dev::{BucketFault, Durability, Garage};
+use bftfs_dev::{BucketFault, Durability, Garage, write_private};
 
 use super::Options;
 use super::mock::Mock;
@@ -34,7 +34,7 @@ pub(super) fn measure(options: &Options) -> Result<Vec<Figure>> {
     let mut sites = vec![filled_small(options, &[])?];
     for settings in [garage.settings(&proxy)?, mock_settings] {
         let file = dir.path().join(format!("cold-{}.toml", sites.len()));
-        sites.push(filled_cold(options, &file, &settings)?);
+        sites.push(filled_cold(options, &file, &format!("{settings}encrypt = false\n"))?);
     }
     proxy.set(Some(BucketFault::Delay(options.delay)));
 
@@ -59,7 +59,7 @@ pub(super) fn filled_cold(
     file: &Path,
     settings: &str,
 ) -> Result<(Testbed, Sequential)> {
-    fs::write(file, format!("{settings}scrub_rate = 0"))?;
+    write_private(file, &format!("{settings}scrub_rate = 0"))?;
     let site = filled_small(options, &[&format!("--cold={}", file.display())])?;
     wait_until_cold(&site.0, ((options.cold_contents as u64) << 20) / OVERSIZE as u64)?;
     Ok(site)

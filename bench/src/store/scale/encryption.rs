@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Result;
+use bftfs_dev::write_private;
 
 use super::Options;
 use super::cold::{filled, filled_cold};
@@ -30,7 +31,7 @@ fn backups(options: &Options, dir: &Path, cases: &[String]) -> Result<Vec<Figure
     let quantities = ["CPU seconds", "stored bytes"];
     compare_quantities(["full backup"], quantities, cases, options.runs, |run, case| {
         let (name, file) = (format!("{run}-{case}"), dir.join("backup.toml"));
-        fs::write(&file, format!("directory = '{name}'\n{}", ["", KEY][case]))?;
+        write_private(&file, &format!("directory = '{name}'\n{}", ["", KEY][case]))?;
         let [_, cpu, _] = back_up_to(&testbed, &file)?;
         let bytes = size(&dir.join(&name))?;
         fs::remove_dir_all(dir.join(name))?;

@@ -9,8 +9,6 @@ use bftfs_store::bucket::OpenBucket;
 /// The settings of a bucket.
 #[derive(Debug)]
 pub struct NoSettings {
-    /// Whether cold packs are to be encrypted.
-    pub encrypt: bool,
     never: Infallible,
 }
 pub use NoSettings as ColdSettings;
@@ -23,6 +21,15 @@ impl NoSettings {
              package, or build it with `cargo build --release`",
             path.display()
         )
+    }
+
+    /// Whether cold packs are to be encrypted.
+    pub fn encrypts(&self) -> bool {
+        match self.never {}
+    }
+
+    pub(crate) fn check_private(&self, _: &Path) -> Result<()> {
+        match self.never {}
     }
 
     pub(crate) fn open(&self) -> Result<OpenBucket> {

@@ -83,11 +83,24 @@ impl BackupSettings {
     pub fn load(path: &Path) -> anyhow::Result<Self> {
         let settings = ColdSettings::read(path)?;
         ensure!(
-            !settings.encrypt || settings.encryption_key.is_some(),
+            settings.encrypt != Some(true) || settings.encryption_key.is_some(),
             "`encrypt` is for cold packs: for backups, add the line that `bftfs-node backup \
              new-key` prints"
         );
         Ok(Self(settings))
+    }
+
+    /// Fails if a new backup would leak. Those that exist can be read with any settings. `path` is
+    /// their file.
+    pub fn check_for_backing_up(&self, path: &Path) -> anyhow::Result<()> {
+        let (Self(settings), shown) = (self, path.display());
+        ensure!(
+            !settings.encrypts() || settings.encryption_key.is_some(),
+            "{shown} has no `encryption_key`, so the owner of the bucket could read all files. Run \
+             `bftfs-node backup new-key >>{shown}`, and keep a copy of that file on another \
+             machine. For backups that are not encrypted, add the line `encrypt = false`"
+        );
+        settings.check_private(path)
     }
 
     /// The directory that they name in place of a bucket.

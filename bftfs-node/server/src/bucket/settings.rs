@@ -1,6 +1,5 @@
 //! The argument of `--cold`. No error quotes a value, since any may be a misplaced key.
 
-use std::collections::BTreeSet;
 use std::fmt;
 use std::fs::File;
 use std::io::{self, Read as _};
@@ -10,16 +9,15 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use bftfs_net::input::{TimeKind, parse_bytes};
-use parking_lot::Mutex;
 use reqwest::Url;
 use rustix::process::geteuid;
 use toml::{Table, Value};
-use tracing::warn;
 
 const FILE_BYTES_MAX: u64 = 64 << 10;
 /// Some servers acknowledge an object before they sync it.
 const SERVER_SETTLE: Duration = Duration::from_mins(10);
 const SETTLE_MAX: Duration = Duration::from_hours(7 * 24);
+const OTHERS_READ_OR_WRITE: u32 = 0o006;
 const SCRUB_BYTES_PER_SECOND: u64 = 1 << 20;
 const SERVER_NAMES: [&str; 9] = [
     "endpoint",
@@ -39,8 +37,8 @@ const OTHER_NAMES: [&str; 6] =
 #[derive(Clone, Debug)]
 pub struct ColdSettings {
     pub(super) place: Place,
-    /// Whether cold packs are to be encrypted.
-    pub encrypt: bool,
+    /// As it was written.
+    pub(super) encrypt: Option<bool>,
     /// The key of backups, as it was written.
     pub(super) encryption_key: Option<Secret>,
     /// How long a pack stays local after its upload, before its object is read back.
@@ -90,12 +88,29 @@ impl ColdSettings {
         let load = || {
             let settings = Self::read(path)?;
             ensure!(
-                settings.encrypt || settings.encryption_key.is_none(),
+                settings.encrypts() || settings.encryption_key.is_none(),
                 "`encryption_key` is for backups: for cold packs, write `encrypt = true`"
             );
             Ok(settings)
         };
         load().with_context(|| format!("cannot use {} for cold packs", path.display()))
+    }
+
+    /// Whether cold packs are to be encrypted. In a bucket they are, unless the file says no.
+    pub fn encrypts(&self) -> bool {
+        self.encrypt.unwrap_or(matches!(self.place, Place::S3(_)))
+    }
+
+    /// Fails if their file, which is at `path`, has a secret and is open to everybody.
+    pub(crate) fn check_private(&self, path: &Path) -> Result<()> {
+        let has_secret = matches!(self.place, Place::S3(_)) || self.encryption_key.is_some();
+        let (mode, path) = (path.metadata()?.mode() & 0o777, path.display());
+        ensure!(
+            !has_secret || mode & OTHERS_READ_OR_WRITE == 0,
+            "everybody has access to the secret key in {path} (mode {mode:03o}): run `chmod o-rw \
+             {path}`"
+        );
+        Ok(())
     }
 
     /// Reads the settings of cold packs or of backups.
@@ -114,9 +129,6 @@ impl ColdSettings {
         if let Place::S3(server) = &mut settings.place {
             server.file = Some(path.clone());
         }
-        if matches!(settings.place, Place::S3(_)) || settings.encryption_key.is_some() {
-            warn_if_public(&path);
-        }
         Ok(settings)
     }
 
@@ -127,7 +139,7 @@ impl ColdSettings {
         };
         Self {
             place,
-            encrypt: false,
+            encrypt: None,
             encryption_key: None,
             settle,
             keep_dead: Duration::ZERO,
@@ -156,7 +168,8 @@ impl ColdSettings {
             None => Place::S3(Box::new(server(&table, base)?)),
         });
         if let Some(encrypt) = amount(&table, "encrypt") {
-            settings.encrypt = encrypt.parse().ok().context("write `encrypt` as true or false")?;
+            let encrypt = encrypt.parse().ok().context("write `encrypt` as true or false")?;
+            settings.encrypt = Some(encrypt);
         }
         if table.contains_key("encryption_key") {
             // Unlike other settings: a template that lacks its value must not turn encryption off.
@@ -195,15 +208,6 @@ fn unreadable(error: &io::Error) -> anyhow::Error {
     }
 }
 
-fn warn_if_public(path: &Path) {
-    // A command reads its settings several times.
-    static WARNED: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
-    let is_public = path.metadata().is_ok_and(|file| file.mode() & 0o004 != 0);
-    if is_public && WARNED.lock().insert(path.to_owned()) {
-        warn!("{path:?} has a secret key, and its mode lets everybody read it: use `chmod o-r`");
-    }
-}
-
 /// The directory may be missing for now, unless it takes a look at the disk to resolve its path.
 fn directory(path: PathBuf) -> Result<Place> {
     if path.components().any(|part| part == Component::ParentDir) {
@@ -229,7 +233,13 @@ fn server(table: &Table, base: &Path) -> Result<Server> {
     };
     let secret = |name| {
         let value = required(name)?;
-        ensure!(!value.contains(char::is_control), "`{name}` has a control character: remove it");
+        // The secret key only signs. The others are sent in a header.
+        let is_allowed =
+            |c: char| matches!(c, ' '..='~') || name == "secret_key" && c.escape_debug().eq([c]);
+        ensure!(
+            value.chars().all(is_allowed),
+            "`{name}` has a character that no key has, perhaps an invisible one: type it again"
+        );
         Ok(Secret(value.to_owned()))
     };
     let endpoint = Url::parse(required("endpoint")?).ok().filter(|url| {

@@ -62,6 +62,10 @@ fn mistakes_are_named_without_secrets() {
         ("http://", "", "`endpoint`"),
         ("http://", "http://me:4711@", "`endpoint`"),
         ("'cold'", "'s3://cold'", "`bucket`"),
+        ("Access4711", "Access4711\u{200b}", "`access_key` has a character"),
+        ("Access4711", "Äccess4711", "`access_key` has a character"),
+        ("Secret4711", "Secret\u{a0}4711", "`secret_key` has a character"),
+        ("4711'\ns", "4711'\nsession_token = '\u{feff}4711'\ns", "`session_token` has a"),
     ] {
         assert_refused(&SERVER.replace(right, wrong), reason);
     }
@@ -69,6 +73,16 @@ fn mistakes_are_named_without_secrets() {
         assert_refused(&format!("{SERVER}{more}"), more.split_once(' ').unwrap().0);
     }
     assert!(!format!("{:?}", parse(SERVER).unwrap()).contains("4711"));
+    parse(&SERVER.replace("Secret4711", "a \"Schlüssel\" \\")).unwrap();
+}
+
+#[test]
+fn cold_packs_in_a_bucket_are_encrypted_unless_the_file_says_no() {
+    let texts = [SERVER, &format!("{SERVER}encrypt = false"), "directory = 'a'"];
+    assert_eq!(
+        texts.map(|text| parse(text).unwrap().open().unwrap().encrypt),
+        [true, false, false]
+    );
 }
 
 #[test]
@@ -172,6 +186,11 @@ fn other_answers_than_no_such_key_prove_no_loss() {
         ("403 Forbidden", "<Code>InvalidObjectState</Code>", Refused, "archive"),
         ("403 Forbidden\r\ncontent-length: 99", "<Code>Acc", Refused, "403"),
         ("400 Bad Request", "<Code>ExpiredToken</Code>", Refused, "new credentials"),
+        ("400 Bad Request", "<Code>IncompleteBody</Code>", Unavailable, "not arrive whole"),
+        ("400 Bad Request", "<Code>XMinioAdminBucketQuotaExceeded</Code>", Refused, "is full"),
+        ("403 Forbidden", "<Code>SecondLevelDomainForbidden</Code>", Refused, "path-style"),
+        ("403 Forbidden", "<Code>PathStyleDomainForbidden</Code>", Refused, "path-style"),
+        ("413 Too Large", "<html></html>", Refused, "proxy"),
         ("503 Busy", "<Code>SlowDown</Code>", Unavailable, "SlowDown"),
         ("500 Error", "<Code>NoSuchKey</Code>", Broken, "500"),
         ("307 Elsewhere\r\nlocation: /other", "", Refused, "redirects are not followed"),
@@ -305,9 +324,45 @@ fn the_thread_that_writes_to_connections_gets_no_sigpipe() {
     assert!(blocked.unwrap().unwrap().contains(Signal::SIGPIPE));
 }
 
+fn succeeding_with(body: &'static str) -> Bucket {
+    served(move |mut stream| write!(stream, "HTTP/1.1 200 OK\r\netag: \"1\"\r\n\r\n{body}"))
+}
+
 #[test]
-fn an_empty_token_ends_a_listing() {
-    let body = "<ListBucketResult><NextContinuationToken/></ListBucketResult>";
-    let bucket = served(move |mut stream| write!(stream, "HTTP/1.1 200 OK\r\n\r\n{body}"));
-    assert_eq!(bucket.list_page("tag", None).unwrap().next, None);
+fn a_listing_goes_on_while_it_has_a_token() {
+    for (body, next) in [
+        ("<ListBucketResult><NextContinuationToken/></ListBucketResult>", None),
+        (
+            "<?xml version='1.0'?>\n<ListBucketResult xmlns='urn:s3'><Name>cold</Name>\
+             <IsTruncated>true</IsTruncated><NextContinuationToken>a</NextContinuationToken>\
+             </ListBucketResult>",
+            Some("a"),
+        ),
+    ] {
+        assert_eq!(succeeding_with(body).list_page("tag", None).unwrap().next.as_deref(), next);
+    }
+}
+
+#[test]
+fn only_a_whole_listing_counts() {
+    for (body, reason) in [
+        ("", "`endpoint`"),
+        ("<Error><Code>InternalError</Code></Error>", "`endpoint`"),
+        ("<html><body>Back soon</body></html>", "`endpoint`"),
+        ("<ListAllMyBucketsResult><Buckets/></ListAllMyBucketsResult>", "`endpoint`"),
+        ("<ListBucketResult><Name>cold</Name>", "`endpoint`"),
+        ("<ListBucketResult><IsTruncated>true</IsTruncated></ListBucketResult>", "ListObjectsV2"),
+    ] {
+        assert_fails(succeeding_with(body).list_page("tag", None), Broken, reason);
+    }
+    let bucket =
+        served(|mut stream| write!(stream, "HTTP/1.1 404 No\r\n\r\n<Code>NoSuchKey</Code>"));
+    assert_fails(bucket.list_page("tag", None), Refused, "`endpoint` without the name");
+}
+
+#[test]
+fn a_page_in_place_of_the_server_stores_and_deletes_nothing() {
+    let bucket = succeeding_with("<html><body>Back soon</body></html>");
+    assert_fails(bucket.put("tag/1", Bytes::new()), Broken, "not as S3 does");
+    assert_fails(bucket.delete("tag/1"), Broken, "not as S3 does");
 }

@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
-use anyhow::ensure;
+use anyhow::{bail, ensure};
 
-/// Refuses such a path, unless earlier releases have put backups there.
+/// Refuses such a path.
 pub(super) fn check(path: &Path) -> anyhow::Result<()> {
     let shown = path.to_string_lossy();
     // Docker makes a directory in place of a file that it should mount and does not find.
@@ -13,14 +13,10 @@ pub(super) fn check(path: &Path) -> anyhow::Result<()> {
         "cannot find the file {shown}: name a file of settings, or a directory of another name"
     );
     let Some(advice) = advice(&shown) else { return Ok(()) };
-    let mut files = path.join("backups").read_dir().into_iter().flatten().flatten();
-    ensure!(
-        files.any(|file| file.file_name().to_string_lossy().contains('-')),
+    bail!(
         "{shown} would be a directory on this machine. {advice}. For that directory, write \
          ./{shown}"
-    );
-    eprintln!("warning: {shown} is a directory on this machine, not on another one. {advice}");
-    Ok(())
+    )
 }
 
 fn advice(path: &str) -> Option<&'static str> {

@@ -4,6 +4,8 @@
 //! The catalog is in the replica's data directory, out of reach of whoever keeps the backups. No
 //! other command reads it or keeps it up to date, so it is compared with the packs before each use.
 
+mod recheck;
+
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -18,8 +20,10 @@ use bytes::Bytes;
 use rustix::process::geteuid;
 use serde::{Deserialize, Serialize};
 
+pub(super) use self::recheck::Rechecked;
 use super::folder::{Folder, Stamp};
 use super::packs::{Kind, List, PackFiles, PackWriter, Place};
+use super::share::Share;
 use crate::tools::progress::progress_packs;
 use crate::tools::scratch::Scratch;
 
@@ -91,6 +95,8 @@ pub(super) struct Catalog {
     folder: Folder,
     records: Scratch<Record>,
     head: Head,
+    /// The packs that this backup reads again.
+    share: Share,
 }
 
 /// The place for the catalog of a directory of backups. Only the replica's user has one: the
@@ -123,15 +129,19 @@ pub(super) fn claim(home: &Path) -> anyhow::Result<File> {
 
 impl Catalog {
     /// An empty one. Replaces what is at `home`.
-    pub(super) fn create(folder: &Folder, home: Option<&Path>) -> anyhow::Result<Self> {
+    pub(super) fn create(
+        folder: &Folder,
+        home: Option<&Path>,
+        share: Share,
+    ) -> anyhow::Result<Self> {
         if let Some(old) = home.filter(|home| home.exists()) {
             fs::remove_dir_all(old).with_context(|| format!("cannot remove {}", old.display()))?;
         }
         let records = home.map_or_else(|| Ok(Scratch::new()), Scratch::at)?;
-        Ok(Self { folder: folder.clone(), records, head: Head::default() })
+        Ok(Self { folder: folder.clone(), records, head: Head::default(), share })
     }
 
-    pub(super) fn open(folder: &Folder, home: &Path) -> anyhow::Result<Self> {
+    pub(super) fn open(folder: &Folder, home: &Path, share: Share) -> anyhow::Result<Self> {
         let mut records = Scratch::at(home)?;
         let Some(Record::Head(Some(head))) = records.get(HEAD)? else {
             return Err(
@@ -140,30 +150,29 @@ impl Catalog {
         };
         // This reaches the disk with the first change that does.
         records.set(HEAD, &Record::Head(None))?;
-        Ok(Self { folder: folder.clone(), records, head })
+        Ok(Self { folder: folder.clone(), records, head, share })
     }
 
     /// Checks the lists of all packs, and [mends](PackWriter::mend) and takes in those that are new
     /// or have changed.
-    pub(super) fn follow_packs(
-        mut self,
-        writer: &mut PackWriter,
-        recheck: bool,
-    ) -> anyhow::Result<Self> {
+    pub(super) fn follow_packs(mut self, writer: &mut PackWriter) -> anyhow::Result<Self> {
         let folder = self.folder.clone();
         let all = PackFiles::all(&folder)?.into_iter().filter(|it| !folder.is_doomed(&it.first()));
         let mut new: BTreeMap<_, _> = all.map(|files| (files.hash.clone(), files)).collect();
+        let sizes = new.values().flat_map(|it| &it.names).filter_map(|it| folder.size(it).ok());
+        self.share = self.share.among(sizes.fold(0, u64::saturating_add));
         for pack in self.head.packs.values_mut() {
+            let is_due = self.share.has(&pack.hash);
             // A failing disk changes no stamp. In a bucket, all lists would cost more than the
             // backup does.
             let is_same = pack.stamps == pack.stamps_in(&folder)
                 && new.get(&pack.hash).is_some_and(|files| {
-                    folder.is_remote() || files.read_list(&folder, true).1.is_empty()
+                    folder.is_remote() && !is_due || files.check(&folder, is_due).1.is_empty()
                 });
             pack.stamps.take_if(|_| !is_same || new.remove(&pack.hash).is_none());
         }
         for files in progress_packs("reading lists", new.len()).wrap_iter(new.into_values()) {
-            if let Some(list) = writer.mend(&files, recheck)? {
+            if let Some(list) = writer.mend(&files, self.share.has(&files.hash))? {
                 self.add_pack(files.hash, &list)?;
             }
         }
@@ -247,20 +256,16 @@ impl Catalog {
         self.head.bytes
     }
 
-    /// Counts a block once more. If no pack for its kind has it, or with `recheck` no intact copy,
-    /// `copy` writes it and returns the number of the new pack and the offset.
+    /// Counts a block once more. If no pack for its kind has it, `copy` writes it and returns the
+    /// number of the new pack and the offset.
     pub(super) fn add(
         &mut self,
         (digest, len): (Digest, u32),
         kind: Kind,
-        recheck: bool,
         copy: impl FnOnce() -> anyhow::Result<(usize, u64)>,
     ) -> anyhow::Result<()> {
         let known = self.entry(&digest)?;
-        let is_there = |it: &Entry| {
-            self.head.packs.get(&it.pack).is_some_and(|pack| pack.kind >= kind)
-                && (!recheck || it.count > 0 || self.read_at(digest, *it).is_some())
-        };
+        let is_there = |it: &Entry| self.head.packs.get(&it.pack).is_some_and(|to| to.kind >= kind);
         let mut entry = match known.filter(is_there) {
             Some(entry) => entry,
             None => copy()
@@ -320,7 +325,7 @@ mod tests {
         let dir = system::record::memory();
         let folder: Folder = Arc::new(system::disk(dir.path()));
         let (digest, other) = (value_digest(b"a"), value_digest(b"b"));
-        let mut catalog = Catalog::create(&folder, None).unwrap();
+        let mut catalog = Catalog::create(&folder, None, Share::NONE).unwrap();
         // As many entries as 8 GiB of contents have.
         let mut writer = PackWriter::new(&folder, u64::MAX);
         for _ in 0..1 << 18 {
@@ -330,14 +335,14 @@ mod tests {
         many.stamps = many.stamps_in(&folder);
         (catalog.head.packs, catalog.head.next) = ([(0, many)].into(), 1);
         PackWriter::new(&folder, 1).add(Kind::Contents, &digest, b"a").unwrap();
-        let mut catalog = catalog.follow_packs(&mut writer, false).unwrap();
-        catalog.add((digest, 1), Kind::Contents, false, || unreachable!()).unwrap();
+        let mut catalog = catalog.follow_packs(&mut writer).unwrap();
+        catalog.add((digest, 1), Kind::Contents, || unreachable!()).unwrap();
         let pack = catalog.head.packs.get_mut(&1).unwrap();
         let path = dir.path().join(pack.files().first());
         let mut bytes = fs::read(&path).unwrap();
         bytes[10] ^= 1;
         fs::write(path, bytes).unwrap();
         pack.stamps = pack.stamps_in(&folder);
-        assert!(catalog.follow_packs(&mut writer, false).is_err_and(|why| why.is::<Outdated>()));
+        assert!(catalog.follow_packs(&mut writer).is_err_and(|why| why.is::<Outdated>()));
     }
 }

@@ -20,13 +20,16 @@ use super::folder::Access;
 use super::key::Key;
 use super::packs::Purpose;
 use super::prune::{Policy, Pruned, prune};
+use super::records::Record;
 use super::restore::{Restore, restore};
 use super::salvage::salvage;
 use super::series::Series;
+use super::share::Share;
 use super::summary::Summary;
 use super::take::{Taken, fresh_checkpoint, previous, take};
 use super::verify::{Verdict, Verified, verify};
 use super::{catalog, extract, keeper, remote};
+use crate::tools::metrics;
 use crate::tools::salvage::Wanted;
 
 /// The exit status of a command that cannot tell whether a backup is intact.
@@ -39,7 +42,7 @@ pub(crate) struct Backup {
     #[command(subcommand)]
     command: Option<Command>,
     /// The directory of backups, which is created if necessary, or a file of settings, which
-    /// names a bucket or a directory, and may have a key
+    /// names a bucket or a directory. For a bucket it must have a key, or `encrypt = false`
     #[arg(long, value_name = "DIR", required = true)]
     to: Option<PathBuf>,
     /// The cluster file
@@ -55,13 +58,16 @@ pub(crate) struct Backup {
     #[arg(long, value_name = "TIME", default_value = "2min")]
     #[arg(value_parser = bftfs_net::input::parse_duration)]
     patience: Duration,
-    /// Read the blocks that the directory has already, and copy damaged ones again
+    /// Read all blocks that are there already, and copy damaged ones again [default: a share of
+    /// them, so that each is read once a month]
     #[arg(long)]
     recheck: bool,
-    /// Accept another `encryption_key` than the last backup had. Earlier backups keep theirs
+    /// Begin again with a full backup, in a place that has become empty or with another
+    /// `encryption_key`. Earlier backups keep theirs
     #[arg(long)]
     new_series: bool,
-    /// After a backup, write its time to this file, for the textfile collector of Prometheus
+    /// Keep the time of the last backup in this file, for the textfile collector of Prometheus. It
+    /// is 0 until one has succeeded
     #[arg(long, value_name = "FILE")]
     metrics: Option<PathBuf>,
     /// Print one line of JSON
@@ -98,7 +104,8 @@ enum Command {
         #[arg(long)]
         out: PathBuf,
     },
-    /// Remove backups, and the blocks that no other one needs
+    /// Remove backups, and the blocks that no other one needs. It first reads what the next backup
+    /// that stays adds to each
     Prune {
         #[command(flatten)]
         common: Common,
@@ -236,10 +243,14 @@ struct Made<'a> {
 }
 
 fn make(options: &Backup, to: &Path) -> anyhow::Result<()> {
+    if let Some(path) = &options.metrics {
+        // First, so that the alert also sees a job that always hangs or is killed.
+        let _fails_again_below = metrics::write(path, "backup", "", None);
+    }
     let file = ClusterFile::load(&options.cluster)?;
     let socket = options.socket.clone().unwrap_or_else(|| options.data.join("status.sock"));
     let replica = (options.data.as_path(), socket.as_path());
-    let series = Series::load(to)?;
+    let series = Series::load(to, Access::Create)?;
     let kept = series.place.directory().filter(|_| series.key.is_some());
     if let Some(dir) = kept.and_then(|dir| dir.canonicalize().ok()) {
         let (is_inside, to) = (to.canonicalize()?.starts_with(dir), to.display());
@@ -247,6 +258,9 @@ fn make(options: &Backup, to: &Path) -> anyhow::Result<()> {
     }
     let (dir, backup, taken, plain_backups) = keeper::taking(&series, replica, || {
         series.check_key(&options.data, options.new_series)?;
+        if !options.new_series {
+            series.check_present(&options.data)?;
+        }
         let dir = series.open(Access::Create)?;
         let previous = previous(&dir, &file)?;
         let (mut backup, store) = fresh_checkpoint(&file, replica, options.patience)?;
@@ -257,18 +271,22 @@ fn make(options: &Backup, to: &Path) -> anyhow::Result<()> {
             let data = options.data.display();
             warn!("looking for all blocks, because no catalog can be kept in {data}: {why}");
         });
-        let taken = take(&dir, &backup, &store, home.ok().as_deref(), options.recheck)?;
+        let since = previous.map_or(backup.root.time, |previous| previous.root.time);
+        let share =
+            if options.recheck { Share::ALL } else { Share::since(since, backup.root.time) };
+        let taken = take(&dir, &backup, &store, home.ok().as_deref(), share)?;
+        Record::Place.write(&options.data, &*series.place, "used")?;
         Ok((dir, backup, taken, plain_backups))
     })?;
     if let Some(path) = &options.metrics {
         let failed = || format!("the backup was made, but {} cannot be written", path.display());
         let seconds = Duration::from_nanos(backup.root.time.0).as_secs();
-        crate::tools::metrics::write(path, "backup", "", Some(seconds)).with_context(failed)?;
+        metrics::write(path, "backup", "", Some(seconds)).with_context(failed)?;
     }
     if options.json {
         return print_json(&Made { taken, key: series.id(), plain_backups });
     }
-    let Taken { backup: Summary { name, digest, .. }, bytes, written_bytes } = taken;
+    let Taken { backup: Summary { name, digest, .. }, bytes, written_bytes, .. } = taken;
     let (bytes, written) = (HumanBytes(bytes), HumanBytes(written_bytes));
     println!("backup {name} has {bytes}; {written} were added to {}", dir.folders.shown);
     println!("digest {digest}");
@@ -375,9 +393,8 @@ fn run_salvage(chosen: &Chosen, archive: Option<&Path>) -> anyhow::Result<ExitCo
 }
 
 fn remove(common: &Common, policy: &Policy) -> anyhow::Result<()> {
-    policy.keep_within.iter().try_for_each(|age| age.confirm(!policy.dry_run && !common.json))?;
     let access = if policy.dry_run { Access::Read } else { Access::Change };
-    let series = Series::load(&common.dir)?;
+    let series = Series::load(&common.dir, access)?;
     let pruned = keeper::pruning(&series, || prune(&series.open(access)?, policy))?;
     pruned.warnings.iter().for_each(|warning| warn!("{warning}"));
     if common.json {

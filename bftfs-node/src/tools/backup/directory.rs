@@ -12,6 +12,7 @@ use serde::Serialize;
 use super::folder::{Access, Folders, write_file};
 use super::packs::{PackWriter, Packs, Purpose, sentinel};
 use super::series::Series;
+use super::share::Share;
 use super::summary::{Summary, name_of};
 use super::unchecked::{Unchecked, any_copy, is_unchecked};
 
@@ -72,7 +73,7 @@ pub(super) struct Directory {
 impl Directory {
     /// `path` is a directory, or a file of settings.
     pub(super) fn open(path: &Path, access: Access) -> anyhow::Result<Self> {
-        Series::load(path)?.open(access)
+        Series::load(path, access)?.open(access)
     }
 
     /// Replaces the outcome of reads after an outage, which must not pass for damage.
@@ -217,15 +218,15 @@ impl Directory {
         self.write(backup, &both_files(&name_of(backup)))
     }
 
-    /// Writes the files that these backups lack, and with `recheck` the damaged ones. Returns their
-    /// size.
-    pub(super) fn mend(&self, names: &[String], recheck: bool) -> anyhow::Result<u64> {
+    /// Writes the files that these backups lack, and the damaged ones of those in `share`. Returns
+    /// their size.
+    pub(super) fn mend(&self, names: &[String], share: Share) -> anyhow::Result<u64> {
         let mut bytes = 0;
         for name in names {
             let (present, mut lacking) = (self.files_of(name), both_files(name).to_vec());
             let is_damaged = |file| self.read_file(name, file).is_err_and(|it| !is_unchecked(&it));
             lacking.retain(|file| !present.contains(file));
-            lacking.extend(present.iter().filter(|file| recheck && is_damaged(file)).cloned());
+            lacking.extend(present.iter().filter(|it| share.has(name) && is_damaged(it)).cloned());
             if !lacking.is_empty()
                 && let Ok(backup) = self.read(name)
             {

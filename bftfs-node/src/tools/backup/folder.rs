@@ -10,10 +10,6 @@ use bytes::Bytes;
 
 use super::key::Key;
 
-/// For whoever names a file in place of a directory.
-pub(super) const ARCHIVE: &str = "An archive of `bftfs-node export` is not signed: only \
-                                  `bftfs-node format --import` takes it";
-
 /// What a command does with the backups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Access {

@@ -9,15 +9,16 @@ mod sweep;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, anyhow, bail, ensure};
+use bftfs_net::input::TimeKind;
 use serde::Serialize;
 
 use self::dates::{Candidate, dated_ahead, keep_both_histories};
 use self::sweep::Live;
-use super::age::Age;
 use super::calendar::Calendar;
 use super::directory::Directory;
 use super::packs::Purpose;
 use super::unchecked::is_unchecked;
+use crate::tools::progress::progress_count;
 use crate::tools::scratch::ScratchError;
 
 /// What to remove.
@@ -30,9 +31,9 @@ pub(super) struct Policy {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(super) keep: Option<u32>,
     /// Keep the backups that are at most so much older than the newest one, such as 30d or 6months,
-    /// and remove those that no option keeps. The unit m means minutes
-    #[arg(long, value_name = "TIME")]
-    pub(super) keep_within: Option<Age>,
+    /// and remove those that no option keeps
+    #[arg(long, value_name = "TIME", value_parser = |text: &str| TimeKind::Period.parse(text))]
+    pub(super) keep_within: Option<Duration>,
     #[command(flatten)]
     pub(super) calendar: Calendar,
     /// Leave no block that no backup needs, and no pack that cannot be used [default: a fifth of
@@ -65,12 +66,12 @@ pub(super) fn prune(dir: &Directory, policy: &Policy) -> anyhow::Result<Pruned> 
     let (mut leftovers, mut candidates) = (dir.leftovers(&names, Some(&packs))?.pruned, Vec::new());
     // What may be left of the last backup goes only if it is named.
     leftovers.retain(|name| Some(name) != names.last());
-    for name in names.into_iter().filter(|name| !leftovers.contains(name)) {
-        let is_named = removed.contains(&name);
-        match dir.if_reachable(Ok(dir.read(&name)))? {
-            Ok(backup) => candidates.push(Candidate::new(name, &backup, is_named)),
+    for name in names.iter().filter(|name| !leftovers.contains(name)) {
+        let is_named = removed.contains(name);
+        match dir.if_reachable(Ok(dir.read(name)))? {
+            Ok(backup) => candidates.push(Candidate::new(name.clone(), &backup, is_named)),
             Err(_) if is_named => {}
-            Err(why) => return Err(refusal(&name, why)),
+            Err(why) => return Err(refusal(name, why)),
         }
     }
     removed.extend(leftovers);
@@ -82,6 +83,9 @@ pub(super) fn prune(dir: &Directory, policy: &Policy) -> anyhow::Result<Pruned> 
     for Candidate { name, root, .. } in candidates.iter().rev().filter(|it| it.is_kept) {
         dir.if_reachable(live.keep(*root).map_err(|why| refusal(name, why)))?;
     }
+    if !policy.dry_run {
+        read_successors(dir, &mut live, &candidates)?;
+    }
     let mut kept = Vec::new();
     for Candidate { name, is_kept, .. } in candidates {
         if is_kept { &mut kept } else { &mut removed }.push(name);
@@ -91,6 +95,13 @@ pub(super) fn prune(dir: &Directory, policy: &Policy) -> anyhow::Result<Pruned> 
     let mut freed_bytes = 0;
     if !policy.dry_run {
         let sparse = live.sparse()?;
+        // The sweep would take the blocks of a backup that the first listing has left out.
+        ensure!(
+            dir.names()? == names,
+            "nothing was removed, because two listings of {} show different backups: run the \
+             command again, and check the server if this happens again",
+            dir.folders.shown
+        );
         dir.remove(&removed)?;
         freed_bytes = live.sweep(dir, &sparse)?;
     }
@@ -99,14 +110,26 @@ pub(super) fn prune(dir: &Directory, policy: &Policy) -> anyhow::Result<Pruned> 
     Ok(Pruned { removed, kept, freed_bytes, warnings })
 }
 
+/// Reads what the next backup that stays adds to each one that goes. If that one can be restored,
+/// so can its successor. The oldest backup is first.
+fn read_successors(dir: &Directory, live: &mut Live<'_>, all: &[Candidate]) -> anyhow::Result<()> {
+    let bar = progress_count("checking");
+    for run in all.split_inclusive(|backup| backup.is_kept) {
+        let Some((kept, gone)) = run.split_last().filter(|(last, _)| last.is_kept) else { break };
+        let read = gone.iter().try_for_each(|gone| live.read_added(gone.root, kept.root, &bar));
+        dir.if_reachable(read.map_err(|why| refusal(&kept.name, why)))?;
+    }
+    Ok(())
+}
+
 /// The error for a backup that cannot be read whole.
 fn refusal(name: &str, why: anyhow::Error) -> anyhow::Error {
     let cause = match &why {
         why if why.is::<ScratchError>() => "",
         why if is_unchecked(why) => ", because this backup cannot be checked. It may be intact",
         _ => {
-            ", because this backup is not whole. Bring back what it lacks, or name it to have it \
-             removed"
+            ", because this backup is not whole. `bftfs-node backup --recheck` brings back what \
+             the cluster still has. If that does not help, name it to have it removed"
         }
     };
     why.context(format!("backup {name}: nothing was removed{cause}"))
@@ -119,7 +142,7 @@ fn choose(all: &mut [Candidate], policy: &Policy) -> anyhow::Result<Vec<String>>
         let (id, time) = *newest.get_or_insert((backup.cluster, backup.time));
         let age = Duration::from_nanos(time.0.saturating_sub(backup.time.0));
         let by_count = policy.keep.map(|keep| place < keep);
-        let by_age = policy.keep_within.as_ref().map(|within| age <= within.duration);
+        let by_age = policy.keep_within.map(|within| age <= within);
         let keeps = by_count.max(by_age).max(by_date(backup.time));
         ensure!(
             backup.cluster == id || keeps.is_none(),

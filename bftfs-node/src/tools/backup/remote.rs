@@ -10,7 +10,7 @@ mod retry;
 use std::path::Path;
 use std::sync::Arc;
 
-use anyhow::{Context as _, anyhow, ensure};
+use anyhow::{Context as _, ensure};
 use bftfs_node_server::bucket::objects::{BackupSettings, S3Objects};
 use bytes::Bytes;
 
@@ -18,12 +18,18 @@ use self::doomed::DoomedPacks;
 use self::folder::BucketFolder;
 use self::lock::Lock;
 use self::retry::Retrying;
-use super::folder::{ARCHIVE, Access, Folders, Place};
+use super::folder::{Access, Folders, Place};
 use super::local::Local;
 
 /// Reads a file of settings. Returns its place, and its key as it is written.
-pub(super) fn load(path: &Path) -> anyhow::Result<(Box<dyn Place>, Option<String>)> {
+pub(super) fn load(
+    path: &Path,
+    access: Access,
+) -> anyhow::Result<(Box<dyn Place>, Option<String>)> {
     let settings = read(path)?;
+    if access == Access::Create {
+        settings.check_for_backing_up(path)?;
+    }
     let place: Box<dyn Place> = match settings.directory() {
         Some(directory) => Box::new(Local(directory.to_owned())),
         None => {
@@ -36,15 +42,15 @@ pub(super) fn load(path: &Path) -> anyhow::Result<(Box<dyn Place>, Option<String
 }
 
 fn read(path: &Path) -> anyhow::Result<BackupSettings> {
-    BackupSettings::load(path).map_err(|why| unusable(path, &why))
+    BackupSettings::load(path).with_context(|| unusable(path))
 }
 
 fn connect(path: &Path, settings: &BackupSettings) -> anyhow::Result<Retrying> {
-    Ok(Retrying::new(Arc::new(S3Objects::open(settings).map_err(|why| unusable(path, &why))?)))
+    Ok(Retrying::new(Arc::new(S3Objects::open(settings).with_context(|| unusable(path))?)))
 }
 
-fn unusable(path: &Path, why: &anyhow::Error) -> anyhow::Error {
-    anyhow!("{} is a file, but no bucket can be opened with it: {why:#}. {ARCHIVE}", path.display())
+fn unusable(path: &Path) -> String {
+    format!("cannot use {} as the settings of backups", path.display())
 }
 
 #[cfg(test)]

@@ -2,11 +2,8 @@
 //!
 //! Each key has a folder of its own. So a wrong key finds nothing, and cannot take it for damage.
 
-use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::symlink;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
-use std::{fs, io};
 
 use anyhow::{Context as _, bail, ensure};
 use tracing::warn;
@@ -17,7 +14,9 @@ use super::folder::{Access, Place};
 use super::key::{Key, is_id};
 use super::local::Local;
 use super::packs::{PACK_BYTES, sentinel};
+use super::records::Record;
 use super::{address, remote};
+use crate::tools::archive::is_archive;
 
 /// The folder with an empty file for each key that was used.
 pub(super) const KEYS: &str = "bftfs-keys";
@@ -41,12 +40,18 @@ fn describe(id: Option<&str>) -> String {
 
 impl Series {
     /// `path` is a directory, or a file of settings.
-    pub(super) fn load(path: &Path) -> anyhow::Result<Self> {
+    pub(super) fn load(path: &Path, access: Access) -> anyhow::Result<Self> {
         if !path.is_file() {
             address::check(path)?;
             return Ok(Self { place: Box::new(Local(path.to_owned())), key: None });
         }
-        let (place, key) = remote::load(path)?;
+        ensure!(
+            !is_archive(path),
+            "{} is an archive of `bftfs-node export`, which is not signed: only `bftfs-node format \
+             --import` takes it",
+            path.display()
+        );
+        let (place, key) = remote::load(path, access)?;
         let key = key.as_deref().map(Key::parse).transpose();
         Ok(Self { place, key: key.with_context(|| format!("cannot use {}", path.display()))? })
     }
@@ -126,11 +131,26 @@ impl Series {
         Ok(Some(why))
     }
 
-    /// Symbolic links to the id of the key with which the replica last backed up to this place.
-    /// Their owner does not matter, unlike that of a file in a data directory.
-    fn records(&self, data: &Path) -> Vec<PathBuf> {
-        let hashes = self.place.addresses().into_iter().map(|it| blake3::hash(it.as_bytes()));
-        hashes.map(|hash| data.join(format!("backup-key-{}", &hash.to_hex()[..32]))).collect()
+    /// Refuses a place that has had backups and is empty. It is probably a bare mount point.
+    pub(super) fn check_present(&self, data: &Path) -> anyhow::Result<()> {
+        let records = [Record::Place, Record::Key];
+        if records.iter().all(|record| record.read(data, &*self.place).is_empty()) {
+            return Ok(());
+        }
+        for folder in [KEYS, "backups", "packs"] {
+            if !self.place.names(folder)?.is_empty() {
+                return Ok(());
+            }
+        }
+        let advice = match self.place.directory() {
+            Some(_) => "mount its disk",
+            None => "find out who has deleted the objects",
+        };
+        bail!(
+            "{} has had backups of this replica, and is empty now: {advice}. To begin again there \
+             with a full backup, add --new-series",
+            self.place.shown()
+        )
     }
 
     /// Refuses a backup without a key where one was used, and with another key unless `is_new`.
@@ -138,8 +158,7 @@ impl Series {
     pub(super) fn check_key(&self, data: &Path, is_new: bool) -> anyhow::Result<()> {
         let keys = self.keys()?;
         let newest = self.newest(keys.iter().map(|id| Some(&id[..])))?.and_then(|(_, id)| id);
-        let recorded = self.records(data).into_iter().filter_map(|it| fs::read_link(it).ok());
-        let mut used = Vec::from_iter(recorded.map(|id| id.display().to_string()));
+        let mut used = Record::Key.read(data, &*self.place);
         used.extend(newest.map(str::to_owned));
         if used.is_empty() && !keys.iter().any(|id| Some(&id[..]) == self.id()) {
             used.clone_from(&keys);
@@ -166,18 +185,7 @@ impl Series {
             self.place.touch(KEYS, id)?;
             warn!("only the key {id} opens these backups: keep a copy of it on another machine");
         }
-        let write = |record: &PathBuf| -> io::Result<()> {
-            let new = record.with_extension("new");
-            let _if_a_command_was_killed = fs::remove_file(&new);
-            symlink(id, &new).and_then(|()| fs::rename(new, record))?;
-            fs::File::open(data)?.sync_all()
-        };
-        let is_outdated = |it: &&PathBuf| !fs::read_link(it).is_ok_and(|it| it == Path::new(id));
-        if let Err(why) = self.records(data).iter().filter(is_outdated).try_for_each(write) {
-            let data = data.display();
-            warn!("cannot record in {data} that these backups must stay encrypted: {why}");
-        }
-        Ok(())
+        Record::Key.write(data, &*self.place, id)
     }
 
     /// The plain backups beside encrypted ones, with a warning for whatever is left of any.

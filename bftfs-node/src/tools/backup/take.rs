@@ -1,7 +1,6 @@
 //! Making a backup beside a running replica.
 
 use std::cell::{Cell, LazyCell, RefCell};
-use std::collections::{HashMap, HashSet};
 use std::fs;
 use std::path::Path;
 use std::thread::sleep;
@@ -13,7 +12,7 @@ use bftfs_net::ClusterFile;
 use bftfs_node_server::block_socket::Held;
 use bftfs_node_server::certified::Certified;
 use bftfs_ops::{OperatorCommand, ask};
-use bftfs_state::{Difference, Differing, Digest, Met, Side, keyed_children};
+use bftfs_state::{Difference, Differing, Digest, Met, Side};
 use bftfs_store::disk::IdentityFile;
 use bftfs_store::{Owner, Pinned, system};
 use bytes::Bytes;
@@ -21,9 +20,11 @@ use indicatif::ProgressBar;
 use serde::{Deserialize, Serialize};
 use tracing::{info, warn};
 
-use super::catalog::{Catalog, Outdated, claim};
+use super::catalog::{Catalog, Outdated, Rechecked, claim};
+use super::changes::{net, with_kinds};
 use super::directory::{Directory, Leftovers};
 use super::packs::{Kind, PackWriter, sentinel};
+use super::share::Share;
 use super::summary::Summary;
 use super::unchecked::{any_copy, is_unchecked};
 use crate::tools::progress::progress_count;
@@ -31,8 +32,6 @@ use crate::tools::scratch::ScratchError;
 
 /// Interval at which the replica and its store are looked at.
 const POLL: Duration = Duration::from_millis(50);
-/// Blocks of a difference among which equal ones cancel out: those of dozens of leaves.
-const WINDOW_BLOCKS: usize = 4096;
 
 const STOPPED: &str = "a backup needs a running replica, because a quorum has to sign it. For a \
                        stopped one there is `bftfs-node export`, whose archive is not signed";
@@ -51,6 +50,8 @@ pub(super) struct Taken {
     pub(super) bytes: u64,
     /// What was added to the directory.
     pub(super) written_bytes: u64,
+    #[serde(flatten)]
+    pub(super) rechecked: Rechecked,
 }
 
 /// The part of a replica's status that a backup needs.
@@ -168,15 +169,15 @@ pub(super) fn previous(dir: &Directory, file: &ClusterFile) -> anyhow::Result<Op
     dir.if_reachable(Ok(previous))
 }
 
-/// Copies the blocks that the directory lacks, and then adds the backup. With `recheck`, it also
-/// lacks those that are damaged there. `home` is the place of its catalog. Files of earlier backups
-/// that have lost their second copy get it back.
+/// Copies the blocks that the directory lacks, and then adds the backup. It also lacks those that
+/// are damaged in the packs of `share`. `home` is the place of its catalog. Files of earlier
+/// backups that have lost their second copy get it back.
 pub(super) fn take(
     dir: &Directory,
     backup: &Certified,
     read: &ReadBlock<'_>,
     home: Option<&Path>,
-    recheck: bool,
+    share: Share,
 ) -> anyhow::Result<Taken> {
     let claimed = home.filter(|_| dir.folders.packs.is_remote()).map(claim).transpose();
     let claimed = claimed.inspect_err(|why| warn!("looking for all blocks, because {why}"));
@@ -185,29 +186,33 @@ pub(super) fn take(
     let Leftovers { pruned, unchecked } = dir.drop_leftovers(&mut names, None)?;
     let has_leftovers = !pruned.is_empty() || !unchecked.is_empty();
     names.retain(|name| !unchecked.contains(name));
-    let (root, mut written_bytes) = (backup.root.service, dir.mend(&names, recheck)?);
+    let (root, mut written_bytes) = (backup.root.service, dir.mend(&names, share)?);
     let mut attempt = |catalog: Catalog| {
         let mut writer = dir.writer();
         writer.has_leftovers = has_leftovers;
-        let copied = catalog
-            .follow_packs(&mut writer, recheck)
-            .and_then(|catalog| copy(catalog, root, read, &mut writer, recheck));
+        let copied = catalog.follow_packs(&mut writer).and_then(|catalog| {
+            let mut catalog = copy(catalog, root, read, &mut writer)?;
+            let rechecked = catalog
+                .recheck(|digest| Ok(writer.add(Kind::Contents, digest, &read(digest)?)?))?;
+            writer.finish()?;
+            Ok((catalog, rechecked))
+        });
         written_bytes += writer.bytes;
-        dir.if_reachable(copied).map(|catalog| (catalog, writer.hashes))
+        dir.if_reachable(copied).map(|(catalog, rechecked)| (catalog, rechecked, writer.hashes))
     };
-    let known = home.filter(|home| !recheck && home.exists());
-    let copied = match known.map(|home| attempt(Catalog::open(&dir.folders.packs, home)?)) {
+    let known = home.filter(|home| !share.is_all() && home.exists());
+    let copied = match known.map(|home| attempt(Catalog::open(&dir.folders.packs, home, share)?)) {
         Some(Err(why)) if why.is::<Outdated>() || why.is::<ScratchError>() => {
             info!("{why}: looking for all blocks");
             None
         }
         other => other,
     };
-    let (catalog, packs) =
-        copied.unwrap_or_else(|| attempt(Catalog::create(&dir.folders.packs, home)?))?;
+    let (catalog, rechecked, packs) =
+        copied.unwrap_or_else(|| attempt(Catalog::create(&dir.folders.packs, home, share)?))?;
     let bytes = catalog.bytes();
     if !has_leftovers && dir.folders.packs.key().is_none() {
-        written_bytes += sentinel::mend(&dir.folders.packs, recheck)?;
+        written_bytes += sentinel::mend(&dir.folders.packs, share)?;
     }
     written_bytes += dir.add(backup)?;
     if let Some(home) = home
@@ -216,7 +221,7 @@ pub(super) fn take(
         warn!("{why}; the next backup takes longer");
         let _frees_the_disk = fs::remove_dir_all(home);
     }
-    Ok(Taken { backup: Summary::of(backup), bytes, written_bytes })
+    Ok(Taken { backup: Summary::of(backup), bytes, written_bytes, rechecked })
 }
 
 /// Goes from the tree that the catalog counts to that of `root`, and writes what no pack has.
@@ -225,7 +230,6 @@ fn copy(
     root: Digest,
     read: &ReadBlock<'_>,
     writer: &mut PackWriter,
-    recheck: bool,
 ) -> anyhow::Result<Catalog> {
     let (old, catalog, failure) = (catalog.root(), RefCell::new(catalog), Cell::new(None));
     let page = |digest: &Digest| {
@@ -245,47 +249,10 @@ fn copy(
             catalog.borrow_mut().subtract(block)?;
             continue;
         }
-        catalog.borrow_mut().add(block, kind, recheck, || {
+        catalog.borrow_mut().add(block, kind, || {
             Ok(writer.add(kind, &digest, &page.map_or_else(|| read(&digest), Ok)?)?)
         })?;
         bar.inc(len);
     }
-    writer.finish()?;
     Ok(catalog.into_inner())
-}
-
-/// A leaf comes before its values, and has the keys that tell what they are.
-fn with_kinds(blocks: impl Iterator<Item = Differing>) -> impl Iterator<Item = (Differing, Kind)> {
-    let mut metadata = HashSet::new();
-    blocks.map(move |block| {
-        if let Met::Page { bytes, .. } = &block.met {
-            let children = keyed_children(block.digest, bytes);
-            let children = children.filter(|(key, _)| Kind::of_value(key) == Kind::Metadata);
-            metadata = children.map(|(_, digest)| digest).collect();
-        }
-        let is_contents =
-            matches!(block.met, Met::Value { .. }) && !metadata.contains(&block.digest);
-        (block, if is_contents { Kind::Contents } else { Kind::Metadata })
-    })
-}
-
-/// Leaves out most values that both trees have. A leaf changes with one of its values, and looking
-/// up the others would take most of the time. An unreadable page replaces its window.
-fn net(
-    mut blocks: impl Iterator<Item = (Differing, Kind)>,
-) -> impl Iterator<Item = (Differing, Kind)> {
-    let next = move || {
-        let (mut window, mut sums) = (Vec::new(), HashMap::<(Digest, Kind), i32>::new());
-        for (block, kind) in blocks.by_ref().take(WINDOW_BLOCKS) {
-            if matches!(block.met, Met::Unreadable(_)) {
-                return Some(vec![(block, kind)]);
-            }
-            let change = if block.side == Side::New { 1 } else { -1 };
-            *sums.entry((block.digest, kind)).or_default() += change;
-            window.push((block, kind));
-        }
-        window.retain(|(block, kind)| sums[&(block.digest, *kind)] != 0);
-        (!sums.is_empty()).then_some(window)
-    };
-    std::iter::from_fn(next).flatten()
 }

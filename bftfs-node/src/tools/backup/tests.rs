@@ -9,12 +9,14 @@ mod encryption;
 mod forgeries;
 mod histories;
 mod pruning;
+mod rechecks;
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Barrier;
 use std::thread;
+use std::time::Duration;
 
 use bftfs_certs::{ClusterPlan, Subject, cluster_path, init, leaf_paths, renew_id};
 use bftfs_fs::{Call, Credentials, FileSystem, Ino, Operation, ROOT, XattrMode, decode_outcome};
@@ -41,6 +43,7 @@ use super::packs::{Kind, PackFiles, Purpose, sentinel};
 use super::prune::{Policy, prune};
 use super::restore::{Restore, Restored, restore};
 use super::series::Series;
+use super::share::Share;
 use super::take::{ReadBlock, Taken, read_pinned, take};
 use super::verify::{Verified, verify};
 
@@ -226,7 +229,7 @@ impl World {
 
     fn back_up(&mut self) -> Taken {
         let backup = self.checkpoint();
-        take(&self.open(&self.backups()), &backup, &self.pin(), None, false).unwrap()
+        take(&self.open(&self.backups()), &backup, &self.pin(), None, Share::NONE).unwrap()
     }
 
     fn verify(&self, path: &Path) -> Verified {
@@ -268,7 +271,8 @@ impl World {
 
     /// The files in `packs/` whose names end so.
     fn files(&self, suffix: &str) -> Vec<PathBuf> {
-        let all = record::files(&self.backups().join("packs")).into_keys();
+        let series = self.backups().join(self.key.as_ref().map_or("", |key| &key.id));
+        let all = record::files(&series.join("packs")).into_keys();
         all.filter(|path| path.extension().is_some_and(|it| it == suffix)).collect()
     }
 
@@ -310,7 +314,7 @@ fn a_pinned_checkpoint_outlives_its_packs() {
         world.checkpoint();
     }
     assert!(!world.dir.path().join("data/store/0000000001.pack").exists());
-    take(&world.open(&world.backups()), &backup, &pinned, None, false).unwrap();
+    take(&world.open(&world.backups()), &backup, &pinned, None, Share::NONE).unwrap();
     assert!(world.verify(&world.backups()).is_intact());
 }
 
@@ -321,7 +325,7 @@ fn no_backup_is_made_of_a_damaged_store() {
     let backup = world.checkpoint();
     flip(&world.dir.path().join("data/store/0000000001.pack"), 1000);
     let dir = world.open(&world.backups());
-    let said = take(&dir, &backup, &world.pin(), None, false).unwrap_err().to_string();
+    let said = take(&dir, &backup, &world.pin(), None, Share::NONE).unwrap_err().to_string();
     assert!(said.contains("bftfs-node scrub"), "{said}");
     assert_eq!(dir.names().unwrap(), [""; 0]);
 }
@@ -365,7 +369,8 @@ fn damaged_and_lost_blocks_are_copied_again() {
     flip(&packs[2], 50_000);
     let backup = world.checkpoint();
     assert!(world.verify(&world.backups()).backups[0].error.is_some());
-    let taken = take(&world.open(&world.backups()), &backup, &world.pin(), None, true).unwrap();
+    let taken =
+        take(&world.open(&world.backups()), &backup, &world.pin(), None, Share::ALL).unwrap();
     assert!(taken.written_bytes < 2 * BLOCK as u64, "{taken:?}");
     let found = world.verify(&world.backups());
     assert!(!found.is_intact() && found.backups.iter().all(|found| found.error.is_none()));

@@ -201,8 +201,9 @@ fn with_cold_file(replicas: u32, ids: Range<u32>, test: impl FnOnce(&Site<'_>) -
         let proxy = garage.proxy()?;
         for id in ids.clone() {
             let settings = lab.cluster.beside(&format!("cold-{id}.toml"));
-            let lines = format!("scrub_rate = 0\nencrypt = {}", id % 2 == 0);
-            fs::write(&settings, garage.settings(&proxy)? + &lines)?;
+            let plain = if id % 2 == 0 { "" } else { "encrypt = false" };
+            let text = format!("{}scrub_rate = 0\n{plain}", garage.settings(&proxy)?);
+            bftfs_dev::write_private(&settings, &text)?;
             let cold = format!("--cold={}", settings.display());
             lab.cluster.set_options(id, &[&cold, "--cache=1", "--pack-size=1"])?;
             lab.cluster.restart(id)?;

@@ -107,6 +107,20 @@ impl PackFiles {
         (found, faults)
     }
 
+    /// Checks all lists, and with `recheck` the blocks in both files of a pack of metadata.
+    pub(in crate::tools::backup) fn check(
+        &self,
+        folder: &Folder,
+        recheck: bool,
+    ) -> (Option<List>, Vec<Fault>) {
+        let (list, mut faults) = self.read_list(folder, true);
+        if let Some(list) = list.as_ref().filter(|it| recheck && it.kind() == Kind::Metadata) {
+            let read = |name| read_whole(folder, name, list.pack_bytes()).err();
+            faults.extend(self.with_blocks().filter_map(|it| Some((it.to_owned(), read(it)?))));
+        }
+        (list, faults)
+    }
+
     /// Reads a block from the first file in which it is intact.
     pub(in crate::tools::backup) fn read(
         &self,

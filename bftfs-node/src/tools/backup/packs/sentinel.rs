@@ -11,6 +11,7 @@ use super::files::PackFiles;
 use super::list::{Kind, Place};
 use super::write::PackWriter;
 use crate::tools::backup::folder::Folder;
+use crate::tools::backup::share::Share;
 use crate::tools::backup::unchecked::is_unchecked;
 
 const BLOCK: &[u8; LEN as usize] = b"bftfs: no earlier release has pruned here";
@@ -21,8 +22,8 @@ pub(in crate::tools::backup) fn files() -> PackFiles {
     PackFiles::whole(&blake3::hash(&list).to_hex(), Kind::Contents)
 }
 
-/// Writes it if the last listing lacks it, or with `recheck` if it is damaged. Returns the bytes.
-pub(in crate::tools::backup) fn mend(folder: &Folder, recheck: bool) -> io::Result<u64> {
+/// Writes it if the last listing lacks it, or if it is in `share` and damaged. Returns the bytes.
+pub(in crate::tools::backup) fn mend(folder: &Folder, share: Share) -> io::Result<u64> {
     let (files, digest) = (files(), value_digest(BLOCK));
     let is_damaged = || {
         let read = files.read(folder, &Place { digest, pack: 0, at: 0, len: LEN });
@@ -30,8 +31,8 @@ pub(in crate::tools::backup) fn mend(folder: &Folder, recheck: bool) -> io::Resu
         faults.chain(read.err()).any(|why| !is_unchecked(&why))
     };
     let mut writer = PackWriter::new(folder, 0);
-    if !folder.is_doomed(&files.first()) && (!folder.has(&files.first()) || recheck && is_damaged())
-    {
+    let is_lacking = !folder.has(&files.first()) || share.has(&files.hash) && is_damaged();
+    if is_lacking && !folder.is_doomed(&files.first()) {
         writer.add(Kind::Contents, &digest, BLOCK)?;
     }
     Ok(writer.bytes)

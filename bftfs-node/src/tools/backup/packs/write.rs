@@ -6,7 +6,7 @@ use std::io;
 use bftfs_state::{Digest, value_digest};
 use tracing::{info, warn};
 
-use super::files::{PackFiles, has_blocks, read_whole};
+use super::files::{PackFiles, has_blocks};
 use super::list::{BLOCKS_MAX, Kind, LISTED, List, METADATA_BYTES, PADDING};
 use crate::tools::backup::folder::{Folder, NewFile, write_file};
 use crate::tools::backup::key::Key;
@@ -173,11 +173,7 @@ impl PackWriter {
         if is_pruned || files.lacks_blocks() {
             return Ok(None);
         }
-        let (list, mut faults) = files.read_list(&self.folder, true);
-        if let Some(list) = list.as_ref().filter(|it| recheck && it.kind() == Kind::Metadata) {
-            let read = |name| read_whole(&self.folder, name, list.pack_bytes()).err();
-            faults.extend(files.with_blocks().filter_map(|it| Some((it.to_owned(), read(it)?))));
-        }
+        let (list, faults) = files.check(&self.folder, recheck);
         self.folder.check_reachable()?;
         if let Some((_, why)) = faults.iter().find(|(_, why)| is_unchecked(why)) {
             warn!("doing without a pack: {why:#}");

@@ -4,9 +4,11 @@
 //! never goes, and never counts as a copy.
 
 use anyhow::Context as _;
-use bftfs_state::Digest;
+use bftfs_state::{Difference, Digest, Met, Side};
+use indicatif::ProgressBar;
 use serde::{Deserialize, Serialize};
 
+use crate::tools::backup::changes::{net, with_kinds};
 use crate::tools::backup::directory::Directory;
 use crate::tools::backup::packs::{Kind, PACK_BYTES, Pack, Packs, Place, sentinel};
 use crate::tools::backup::unchecked::is_unchecked;
@@ -34,6 +36,8 @@ struct Needed {
     kind: Kind,
     /// Of several places, the pack and the offset of one that suffices. Without it, all stay.
     chosen: Option<(usize, u64)>,
+    /// An intact copy was read.
+    is_read: bool,
 }
 
 impl Needed {
@@ -61,10 +65,11 @@ impl<'a> Live<'a> {
             }
             let places = packs.places(&digest)?;
             let is_doubtful = places.iter().any(|it| packs.all[it.pack].is_doubtful());
-            if self.loses_unknown || is_doubtful || places.is_empty() {
+            let is_read = self.loses_unknown || is_doubtful || places.is_empty();
+            if is_read {
                 packs.read(&digest)?;
             }
-            let needed = Needed { kind, chosen: self.choose(kind, places.clone()) };
+            let needed = Needed { kind, chosen: self.choose(kind, places.clone()), is_read };
             for place in &places {
                 let bytes = |it: Needed| if it.stays_at(place) { place.len.into() } else { 0_u64 };
                 self.bytes[place.pack] += bytes(needed);
@@ -73,6 +78,32 @@ impl<'a> Live<'a> {
             self.blocks.set(&digest.0, &needed)?;
             Ok(true)
         })
+    }
+
+    /// Reads the values that a backup which is [kept](Self::keep) has, and another one lacks.
+    pub(super) fn read_added(
+        &mut self,
+        other: Digest,
+        kept: Digest,
+        bar: &ProgressBar,
+    ) -> anyhow::Result<()> {
+        let packs = self.packs;
+        // The other backup may be damaged. What is below a page that it has lost counts as added.
+        let blocks = Difference::new(Some(other), Some(kept), |page| packs.read(page).ok())
+            .filter(|block| block.side == Side::New || !matches!(block.met, Met::Unreadable(_)));
+        for (block, _) in net(with_kinds(blocks)) {
+            let len = match (block.side, block.met) {
+                (Side::Old, _) | (_, Met::Page { .. }) => continue,
+                (_, Met::Unreadable(why)) => return packs.read(&block.digest).and(Err(why.into())),
+                (_, Met::Value { len }) => len,
+            };
+            if let Some(needed) = self.blocks.get(&block.digest.0)?.filter(|it| !it.is_read) {
+                packs.read(&block.digest)?;
+                self.blocks.set(&block.digest.0, &Needed { is_read: true, ..needed })?;
+                bar.inc(len);
+            }
+        }
+        Ok(())
     }
 
     fn choose(&self, kind: Kind, mut places: Vec<Place>) -> Option<(usize, u64)> {

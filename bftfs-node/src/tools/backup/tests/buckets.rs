@@ -3,6 +3,7 @@
 mod daily;
 mod late;
 mod leftovers;
+mod listings;
 mod memory;
 mod requests;
 mod rot;
@@ -11,7 +12,6 @@ mod seeded;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use bftfs_node_server::bucket::objects::ObjectFailure;
 use bytes::Bytes;
@@ -50,7 +50,7 @@ impl Job {
             return prune(&bucket.open_with(Access::Change, before)?, &policy).map(drop);
         };
         let dir = bucket.open_with(Access::Create, before)?;
-        take(&dir, backup, &|digest| Ok(blocks[digest].clone()), None, false)?;
+        take(&dir, backup, &|digest| Ok(blocks[digest].clone()), None, Share::NONE)?;
         assert!(bucket.keys("backups/").iter().any(|key| key.ends_with(&name_of(backup))));
         Ok(())
     }
@@ -265,8 +265,10 @@ fn a_bucket_gets_the_bytes_that_a_directory_gets() {
     // Returns the number of reads from packs.
     let back_up = |world: &mut World| {
         let (backup, store) = (world.checkpoint(), world.pin());
-        let local = take(&world.open(&world.backups()), &backup, &store, None, false).unwrap();
-        take(&bucket.open(Access::Create).unwrap(), &backup, &store, Some(&home), false).unwrap();
+        let local =
+            take(&world.open(&world.backups()), &backup, &store, None, Share::NONE).unwrap();
+        take(&bucket.open(Access::Create).unwrap(), &backup, &store, Some(&home), Share::NONE)
+            .unwrap();
         let (mut sent, mut reads) = (0, 0);
         for request in bucket.requests.lock().drain(..) {
             match request {
@@ -300,7 +302,7 @@ fn a_pack_that_fails_for_a_while_may_have_the_only_intact_copy() {
     bytes[3 * BLOCK / 2] ^= 1;
     bucket.objects.lock().insert(old.clone(), bytes.into());
     let backup = world.checkpoint();
-    take(&bucket.open(Access::Create).unwrap(), &backup, &world.pin(), None, true).unwrap();
+    take(&bucket.open(Access::Create).unwrap(), &backup, &world.pin(), None, Share::ALL).unwrap();
     let before = bucket.keys("packs/");
     for readable in [0, BLOCK as u64] {
         let new = bucket.contents().into_iter().find(|name| *name != old).unwrap();

@@ -28,7 +28,7 @@ impl World {
             store(digest)
         };
         let dir = self.open(&self.backups());
-        let taken = take(&dir, &backup, &read, Some(&self.home()), false).ok()?;
+        let taken = take(&dir, &backup, &read, Some(&self.home()), Share::NONE).ok()?;
         let sizes: HashMap<_, _> =
             self.tree.snapshot().blocks().map(|it| (it.digest, it.bytes.len() as u64)).collect();
         assert_eq!(taken.bytes, sizes.values().sum::<u64>());
@@ -94,6 +94,6 @@ fn a_backup_is_made_although_its_catalog_cannot_be_written() {
     let mut world = large();
     let (backup, dir) = (world.checkpoint(), world.open(&world.backups()));
     let home = world.dir.path().join("data/identity/catalog");
-    take(&dir, &backup, &world.pin(), Some(&home), false).unwrap();
+    take(&dir, &backup, &world.pin(), Some(&home), Share::NONE).unwrap();
     assert!(verify(&dir, &world.first, None).unwrap().is_intact());
 }

@@ -128,7 +128,7 @@ fn swapped_files_and_units_are_damage_that_a_recheck_repairs() {
     let found = world.verify(&world.backups());
     assert!(found.backups[0].error.is_some() && found.unchecked.is_empty(), "{found:?}");
     let backup = world.checkpoint();
-    take(&world.open(&world.backups()), &backup, &world.pin(), None, true).unwrap();
+    take(&world.open(&world.backups()), &backup, &world.pin(), None, Share::ALL).unwrap();
     prune(&world.open(&world.backups()), &Policy { compact: true, ..Policy::default() }).unwrap();
     assert!(world.verify(&world.backups()).is_intact());
     world.restore(&world.first, false).unwrap();
@@ -223,7 +223,9 @@ fn earlier_series_stay_readable_but_are_not_taken_for_the_newest() {
         assert!(world.back_up_checked(false).is_err());
         assert!(world.restore(&world.first, false).unwrap_err().contains("the newest backup in"));
         let open = |access| world.series(&world.backups()).open(access).unwrap();
-        assert!(verify(&open(Access::Read), &world.first, None).unwrap().is_intact());
+        let verified = |name| verify(&open(Access::Read), &world.first, name).unwrap();
+        assert!(!verified(None).is_intact() && !verified(None).is_damaged());
+        assert!(verified(Some(&names[1])).is_intact());
         world
             .restore_from(open(Access::Read), Some(names[1].clone()), &world.first, false)
             .unwrap();

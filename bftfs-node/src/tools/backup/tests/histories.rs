@@ -11,7 +11,10 @@ fn back_up_at(world: &mut World, batch: u64) -> String {
     let mut backup = world.checkpoint();
     backup.root.seq = Seq(batch);
     backup.certificate = world.sign(&backup.root);
-    take(&world.open(&world.backups()), &backup, &world.pin(), None, false).unwrap().backup.name
+    take(&world.open(&world.backups()), &backup, &world.pin(), None, Share::NONE)
+        .unwrap()
+        .backup
+        .name
 }
 
 fn keep(world: &World, count: u32, names: &[String]) -> (Vec<String>, Vec<String>) {
@@ -62,7 +65,7 @@ fn while_a_backup_is_dated_ahead_only_named_ones_are_removed() {
     // The checkpoint adds a day.
     world.time = u64::try_from(UNIX_EPOCH.elapsed().unwrap().as_nanos()).unwrap() + DAY;
     let ahead = back_up_at(&mut world, 512);
-    let policy = Policy { keep_within: Some("30d".parse().unwrap()), ..Policy::default() };
+    let policy = Policy { keep_within: Some(Duration::from_hours(30 * 24)), ..Policy::default() };
     assert!(refusal(&world, &policy).contains("more than a day ahead"));
     let (kept, warnings) = keep(&world, 1, &names[..1]);
     assert_eq!((&kept[..2], warnings.len()), (&names[1..], 1));

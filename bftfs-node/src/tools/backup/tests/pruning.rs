@@ -13,7 +13,7 @@ fn prune_keeps_what_any_option_keeps_and_frees_the_rest() {
     }
     let kept = |policy: &Policy| prune(&world.open(&world.backups()), policy).unwrap().kept;
     let (whole, none) = (world.size(), Policy::default());
-    let hours = |hours: u32| Some(format!("{hours}h").parse().unwrap());
+    let hours = |hours| Some(Duration::from_hours(hours));
     assert_eq!(kept(&none), names);
     assert_eq!(kept(&Policy { keep: Some(1), dry_run: true, ..none.clone() }), names[5..]);
     assert_eq!(world.size(), whole);

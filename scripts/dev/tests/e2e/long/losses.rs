@@ -138,7 +138,7 @@ fn with_site(test: impl FnOnce(&Site<'_>) -> Result<()>) {
         for id in 0..4 {
             let garage = Garage::start(&cluster.beside(&format!("garage-{id}")))?;
             let (proxy, settings) = (garage.proxy()?, cluster.beside(&format!("cold-{id}.toml")));
-            fs::write(&settings, garage.settings(&proxy)? + "scrub_rate = 0")?;
+            bftfs_dev::write_private(&settings, &(garage.settings(&proxy)? + "scrub_rate = 0"))?;
             let cold = format!("--cold={}", settings.display());
             cluster.set_options(id, &[&cold, "--cache=1", "--pack-size=1"])?;
             site.servers.push((garage, proxy));

@@ -88,7 +88,7 @@ fn cost(world: &mut World, mut dir: Directory) -> [u64; 4] {
     };
     dir.folders.packs = Arc::new(Counted(dir.folders.packs.clone(), of_packs.clone()));
     let before = tables();
-    let stored = take(&dir, &backup, &read, Some(&home), false).unwrap().written_bytes;
+    let stored = take(&dir, &backup, &read, Some(&home), Share::NONE).unwrap().written_bytes;
     let new = tables().into_iter().filter(|(path, _)| !before.contains_key(path));
     let catalog = new.map(|(_, bytes)| bytes.len() as u64).sum();
     [of_replica.get(), of_packs.load(Ordering::Relaxed), stored, catalog]

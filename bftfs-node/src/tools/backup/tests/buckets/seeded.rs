@@ -192,7 +192,10 @@ impl Run {
         let was_whole = !self.seen.contains("damage");
         println!("backup {}, recheck: {recheck}", name_of(&backup));
         let home = (self.random.u8(..4) > 0).then(|| self.world.home());
-        let job = |dir: &Directory| take(dir, &backup, &store, home.as_deref(), recheck).map(drop);
+        // Ten days give a third of the packs.
+        let third = Share::since(Wall(self.world.time - 10 * DAY), backup.root.time);
+        let share = if recheck { Share::ALL } else { third.without_least_size() };
+        let job = |dir: &Directory| take(dir, &backup, &store, home.as_deref(), share).map(drop);
         let Some(outcome) = self.job(Access::Create, job) else { return };
         outcome.unwrap();
         let refused = &self.failures.lock().refused;

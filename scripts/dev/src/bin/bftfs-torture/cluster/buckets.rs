@@ -5,7 +5,7 @@
 //! one. The run fails unless both had cold packs, and some were read.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs::File;
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::Path;
 use std::thread;
@@ -60,7 +60,10 @@ impl Cluster {
         if let Some(Buckets { garage, proxies }) = &self.buckets
             && COLD.contains(&id)
         {
-            fs::write(self.dir.join(settings(host)), garage.settings(&proxies[host])?)?;
+            bftfs_dev::write_private(
+                &self.dir.join(settings(host)),
+                &garage.settings(&proxies[host])?,
+            )?;
         }
         Ok(())
     }

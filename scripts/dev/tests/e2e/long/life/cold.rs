@@ -25,7 +25,8 @@ impl Life<'_> {
             let proxy = garage.proxy_on(self.hosts.testbed.host(host)?.listen(0)?)?;
             let settings = garage.settings(&proxy)?.replace("settle = 0", "settle = \"2s\"");
             // Scrubbing in the background would count as reads.
-            let write = format!("cat >/etc/bftfs/cold.toml <<'END'\n{settings}scrub_rate = 0\nEND");
+            let install = "install -m 600 /dev/stdin /etc/bftfs/cold.toml";
+            let write = format!("{install} <<'END'\n{settings}scrub_rate = 0\nEND");
             self.hosts.run(host, &write)?;
             self.buckets.insert(host, (proxy, garage));
         }
