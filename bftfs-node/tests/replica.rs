@@ -16,6 +16,8 @@ use bytes::Bytes;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
+#[path = "replica/access.rs"]
+mod access;
 #[path = "replica/admin.rs"]
 mod admin;
 #[path = "replica/aged.rs"]

@@ -18,6 +18,9 @@ use clap::Args;
 /// Where the other programs look for the files of a machine.
 pub(crate) const DIR: &str = "/etc/bftfs";
 
+/// The options without which `bftfs-node admin add` admits nobody.
+pub(crate) const RULE: &str = "--subtree DIR --uids IDS --gids IDS";
+
 pub(crate) const COMPARE: &str = "Compare the fingerprint with that of each other organisation, in \
                                   a way that none of them controls";
 
@@ -43,8 +46,8 @@ pub(crate) struct Member {
     /// Its host name, if that has another address on this machine than for the others
     #[arg(long, value_name = "NAME")]
     host: Option<Host>,
-    /// The certificate from `bftfs-certs request` on the machine of its administrator [default: a
-    /// new key on this machine]
+    /// The certificate from `bftfs-certs request NAME` on the machine of its administrator
+    /// [default: a new key on this machine]
     #[arg(long, value_name = "FILE")]
     administrator: Option<PathBuf>,
     #[command(flatten)]
@@ -127,7 +130,8 @@ impl Request {
         let (path, key) = joint::request(&dir, &name, days).context("no key was created")?;
         println!("client \"{name}\" has the key {}", Digest(key.0));
         println!("Hand {} to the administrators. It is public; the key stays here", path.display());
-        println!("They run: bftfs-node admin add {name} --certificate FILE --out cluster.toml");
+        println!("They run: bftfs-node admin add {name} --certificate FILE --out cluster.toml \\");
+        println!("    {RULE}");
         println!("Put that file in {}, and check it with `bftfs-certs show`", dir.display());
         println!("An administrator, or a user with a new key, needs other steps: docs/recovery.md");
         Ok(())

@@ -30,6 +30,7 @@ use bftfs_net::cluster_file::{
     ClientMember, ClusterFile, ReplicaMember, client_entry, is_client_name,
 };
 use bftfs_net::hosts::Hosts;
+use bftfs_net::identity::{Certificate, dns_names};
 use bftfs_proto::Digest;
 use bftfs_proto::auth::{PublicKey, Signer};
 use bftfs_proto::level::{Feature, LEVEL, LEVEL_MIN, cluster_id, first_level};
@@ -445,6 +446,22 @@ pub fn former_cluster_path(dir: &Path, id: &Digest) -> PathBuf {
 pub fn leaf_paths(dir: &Path, subject: &Subject) -> (PathBuf, PathBuf) {
     let dir = dir.join(subject.dir());
     (dir.join(subject.kind()).with_extension("crt"), dir.join(subject.kind()).with_extension("key"))
+}
+
+/// Reads the key in a certificate that was made for the client with this name.
+///
+/// # Errors
+/// If the certificate cannot be read, or was made for somebody else.
+pub fn key_of_client(certificate: &Path, name: &str) -> Result<PublicKey, CertsError> {
+    let (key, names) = (Certificate::load(certificate)?.key, dns_names(certificate)?);
+    if names.contains(&Subject::Client(name.into()).dns_name()) {
+        return Ok(key);
+    }
+    let owner = names.first().map_or("nobody", |it| it.trim_end_matches(".bftfs"));
+    let why = format!(
+        "is the certificate of {owner:?}, not of the client {name:?}: check the name and the file"
+    );
+    Err(CertsError::unusable(certificate, why))
 }
 
 fn check_name(name: &str) -> Result<(), CertsError> {

@@ -85,10 +85,10 @@ pub fn make_member(
         return Err(CertsError::unusable(&former.path, why));
     }
     let path = dir.join(format!("{name}.member"));
-    let given = administrator.map(bftfs_net::identity::Certificate::load).transpose()?;
+    let given = administrator.map(|it| crate::key_of_client(it, name)).transpose()?;
     let is_same = |it: Founder| {
         (it.address, &it.host) == (place.address, &place.host)
-            && given.is_none_or(|given| given.key == it.administrator)
+            && given.is_none_or(|given| given == it.administrator)
     };
     let is_begun = Restoring::load(&cluster_path(dir))?.is_some_and(|it| it.keys == NewKeys::All);
     if is_begun && Founder::load(&path).is_ok_and(is_same) {

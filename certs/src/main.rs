@@ -3,7 +3,6 @@
 mod joint_commands;
 mod restore_command;
 
-use std::io::{IsTerminal as _, stdin};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{self, ExitCode};
@@ -59,7 +58,8 @@ enum Command {
         /// Number of replicas: 3f+1 tolerate f faulty ones, 1 tolerates none
         #[arg(long, default_value_t = 4)]
         replicas: u32,
-        /// The clients' names
+        /// The names of the first clients, which get all files, as any user. `client --unlisted`
+        /// makes others
         #[arg(long = "client", num_args = 1.., default_value = "alice")]
         clients: Vec<String>,
         /// The IP address or host name of each replica, or one for all
@@ -91,7 +91,7 @@ enum Command {
         #[arg(long, default_value_t = LEVEL)]
         level: u32,
     },
-    /// Add a client to a cluster of one owner, also while it runs
+    /// Add a client to a cluster of one owner, also while it runs. Give --unlisted or --yes
     Client {
         /// The cluster's directory
         #[arg(long)]
@@ -103,8 +103,7 @@ enum Command {
         /// (`bftfs-node admin add`)
         #[arg(long)]
         unlisted: bool,
-        /// Add the client to the cluster file without confirmation: it may read and change
-        /// everything, as any user
+        /// Give the client an entry in the cluster file, and with it all files, as any user
         #[arg(long, conflicts_with = "unlisted")]
         yes: bool,
         /// The client's name
@@ -280,19 +279,13 @@ fn run_other(command: Command) -> anyhow::Result<()> {
             println!("created {}", plan.dir.display());
             show(&plan.dir, &file);
         }
-        Command::Client { dir, days, unlisted: true, name, .. } => {
-            make_client(&dir, &name, days).context("no client was created")?;
-            let own = dir.join(Subject::Client(name.clone()).dir()).display().to_string();
-            println!("created client \"{name}\"; an administrator admits it with");
-            println!("  bftfs-node admin ... add {name} --certificate {own}/client.crt \\");
-            println!("    --out {own}/cluster.toml");
-            println!("Then {own} is all that its machine needs");
-            println!("If a restored cluster knows \"{name}\" already, use `set` in place of `add`");
-        }
-        Command::Client { dir, days, unlisted: false, yes, name } => {
-            if !yes {
-                confirm(&name)?;
-            }
+        Command::Client { dir, days, unlisted: true, name, .. } => unlisted(&dir, days, &name)?,
+        Command::Client { yes: false, name, .. } => bail!(
+            "no client was added: say what access it gets. For a rule that an administrator \
+             gives:\n  bftfs-certs client ... --unlisted {name}\nFor all files, as any user \
+             including root:\n  bftfs-certs client ... --yes {name}"
+        ),
+        Command::Client { dir, days, name, .. } => {
             let id = add_client(&dir, &name, days).context("no client was added")?;
             let own = dir.join(Subject::Client(name.clone()).dir());
             println!("added client {id} \"{name}\": {} is all that it needs", own.display());
@@ -312,6 +305,17 @@ fn run_other(command: Command) -> anyhow::Result<()> {
         }
         Command::Show { dir } => show(&dir, &ClusterFile::load(&cluster_path(&dir))?),
     }
+    Ok(())
+}
+
+fn unlisted(dir: &Path, days: u32, name: &str) -> anyhow::Result<()> {
+    make_client(dir, name, days).context("no client was created")?;
+    let own = dir.join(Subject::Client(name.into()).dir()).display().to_string();
+    println!("created client \"{name}\"; an administrator admits it with");
+    println!("  bftfs-node admin ... add {name} --certificate {own}/client.crt \\");
+    println!("    --out {own}/cluster.toml {}", joint_commands::RULE);
+    println!("Then {own} is all that its machine needs");
+    println!("If a restored cluster knows \"{name}\" already, use `set` in place of `add`");
     Ok(())
 }
 
@@ -449,27 +453,6 @@ There is a new CA, and DIR/ca.crt trusts it beside the old one. No restart is ne
   1. copy DIR/ca.crt to /etc/bftfs of every replica and client
   2. bftfs-certs renew --dir DIR, and copy each new certificate to its machine
   3. bftfs-certs new-ca --dir DIR --finish, and copy DIR/ca.crt once more";
-
-/// Asks for confirmation before a client gets full access. A script is only warned.
-fn confirm(name: &str) -> anyhow::Result<()> {
-    eprintln!(
-        "With an entry in the cluster file, \"{name}\" may read and change the whole file system, \
-         as any user including root, until an administrator restricts it."
-    );
-    if !stdin().is_terminal() {
-        eprintln!("--yes omits this warning; with --unlisted, it gets an access rule first.");
-        return Ok(());
-    }
-    eprint!("Add it? [y/N] ");
-    let mut answer = String::new();
-    stdin().read_line(&mut answer)?;
-    if !matches!(answer.trim(), "y" | "Y" | "yes") {
-        bail!(
-            "no client was added: with --unlisted, an administrator admits it with an access rule"
-        );
-    }
-    Ok(())
-}
 
 fn show(dir: &Path, file: &ClusterFile) {
     let cluster = file.cluster();

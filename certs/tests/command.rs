@@ -19,17 +19,17 @@ fn done(dir: &Path, arguments: &[&str]) -> String {
 }
 
 #[test]
-fn a_script_is_warned_of_full_access() {
+fn a_client_gets_all_files_only_on_request() {
     let dir = tempfile::tempdir().unwrap();
     done(dir.path(), &["init"]);
     let output = certs(dir.path(), &["client", "carol"]);
     let said = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{said}");
-    assert!(said.contains("\"carol\" may read and change the whole file system, as any"), "{said}");
+    assert!(!output.status.success() && said.contains("--unlisted carol"), "{said}");
+    assert!(!dir.path().join("client-carol").exists());
     assert_eq!(certs(dir.path(), &["client", "erin", "--yes"]).stderr, b"");
     done(dir.path(), &["client", "dave", "--unlisted"]);
     let listed = done(dir.path(), &["show"]);
-    assert!(listed.contains("\"carol\"") && !listed.contains("\"dave\""), "{listed}");
+    assert!(listed.contains("\"erin\"") && !listed.contains("\"dave\""), "{listed}");
 }
 
 #[test]

@@ -114,7 +114,8 @@ impl Case {
         let retains = wait_until(PATIENCE, || level() >= Some(3));
         ensure!(retains, "the replicas do not reach level 3; give programs of 0.3.0 or later");
         let mut admin = cluster.admin_as("admin")?;
-        admin.args(["retain", "audit", "--for", "1d"]);
+        // Release 0.3.0 has no other kind.
+        admin.args(["retain", "audit", "--for", "1d", "--append-only=false"]);
         let output = in_network(Some(testbed.host(MOUNTS_HOST)?.pid), admin).output()?;
         let said = String::from_utf8_lossy(&output.stderr);
         ensure!(output.status.success(), "cannot retain a directory: {}", said.trim());

@@ -1,6 +1,7 @@
 //! What a replica tells its operator, and what it does for one. `bftfs-ops` serves it on a socket
 //! and over HTTP (`docs/operations.md`).
 
+mod approvals;
 mod measure;
 pub(crate) mod organisations;
 mod report;
@@ -20,6 +21,7 @@ use bftfs_proto::types::ReplicaId;
 use tokio::sync::{mpsc, oneshot};
 use tracing::info;
 
+pub use approvals::joint_approvals;
 pub(crate) use report::{Agreed, CA, StatusReport, caught, cpu_us};
 pub use report::{Caught, Purging};
 pub use verdict::{Health, Verdict};

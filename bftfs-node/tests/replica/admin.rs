@@ -2,10 +2,20 @@
 
 use std::process::Output;
 
+use bftfs_certs::joint::request;
 use bftfs_certs::{make_client, replace_key, replace_replica};
 use bftfs_proto::client::Failure;
 
 use super::*;
+
+/// The options of `add` that limit nothing.
+pub(super) const ALL: [&str; 3] = ["--subtree=/", "--uids=any", "--gids=any"];
+
+/// Requires two administrators without guarding the cluster, as release 0.5.0 did.
+pub(super) fn require_two_unguarded(cluster: &Cluster) {
+    done(cluster, &["set", "alice", "--admin"]);
+    call(&cluster.client("admin"), Operation::SetApprovals { needed: 2 }, How::Ordered).unwrap();
+}
 
 /// Runs `bftfs-node admin` as a client.
 pub(super) fn admin(cluster: &Cluster, who: &str, arguments: &[&str]) -> Output {
@@ -64,7 +74,7 @@ fn a_client_is_admitted_confined_and_revoked_and_a_restart_keeps_it() {
     let file = cluster.dir.path().join("carol.toml");
     let (certificate_text, out) = (certificate.to_str().unwrap(), file.to_str().unwrap());
     let add = ["add", "--certificate", certificate_text, "carol", "--subtree", "/hers"];
-    let said = done(&cluster, &[&add[..], &["--read-only", "--out", out]].concat());
+    let said = done(&cluster, &[&add[..], &ALL[1..], &["--read-only", "--out", out]].concat());
     let rule = "read-only, within directory 2 \"/hers\", as any user, as any group";
     assert!(said.starts_with(&format!("client 3 \"carol\": {rule}\n")), "{said}");
     let twice = refused(&cluster, "admin", &add);
@@ -128,6 +138,8 @@ fn refused_changes_of_an_administrator_are_explained() {
     let certificate = cluster.dir.path().join("client-alice/client.crt");
     let replica = cluster.dir.path().join("replica-0/replica.crt");
     let (certificate, replica) = (certificate.to_str().unwrap(), replica.to_str().unwrap());
+    let (other, _) = request(&cluster.dir.path().join("other"), "admin", 1).unwrap();
+    let other = other.to_str().unwrap();
     mkdir(&cluster.client("alice"), "d").unwrap();
     let shown = done(&cluster, &["capacity", "--bytes", "200M", "--memory", "1M"]);
     assert!(shown.contains(" of 209715200\n") && shown.contains(" of 1048576 bytes"), "{shown}");
@@ -141,9 +153,9 @@ fn refused_changes_of_an_administrator_are_explained() {
         (&["set", "admin", "--subtree", "/d"], "cannot be confined to a subtree"),
         (&["set", "alice", "--subtree", "/none"], "cannot find the subtree /none"),
         (&["add", "--certificate", "/none", "x"], "cannot read /none"),
-        (&["add", "--certificate", replica, "x"], "not to a client"),
+        (&["add", "--certificate", replica, "x"], "of \"replica-0\", not of the client"),
         (&["add", "--certificate", certificate, "X y"], "must be lower-case letters"),
-        (&["add", "--certificate", certificate, "admin"], "already has the name \"admin\""),
+        (&["add", "--certificate", other, "admin"], "already has the name \"admin\""),
     ];
     for (arguments, expected) in cases {
         let said = refused(&cluster, "admin", arguments);
@@ -249,7 +261,7 @@ fn listed_and_admitted_clients_get_different_ids() {
         make_client(dir, admitted, 1).unwrap();
         let (certificate, _) = leaf_paths(dir, &Subject::Client(admitted.into()));
         let add = ["add", admitted, "--certificate", certificate.to_str().unwrap()];
-        assert!(admin_with(&cluster, &old, "admin", &add).status.success());
+        assert!(admin_with(&cluster, &old, "admin", &[&add[..], &ALL].concat()).status.success());
         assert_eq!(listed(&cluster, admitted)["id"], id);
         assert_eq!(add_client(dir, other, 1).unwrap().0, id + 1);
     }
@@ -309,8 +321,8 @@ fn two_administrators_raise_the_level_without_a_replica_that_never_reports() {
     assert!(refused(&cluster, "admin", &["guard"]).contains("needs a cluster of level 2"));
     let said = refused(&cluster, "alice", &["raise-level"]);
     assert!(said.contains("is not an administrator's"), "{said}");
-    done(&cluster, &["set", "alice", "--admin"]);
-    done(&cluster, &["approvals", "2"]);
+    require_two_unguarded(&cluster);
+    assert!(refused(&cluster, "admin", &["approvals", "2"]).contains("needs a cluster of level 2"));
 
     let asked = admin(&cluster, "alice", &["raise-level", "--json"]);
     assert_eq!(asked.status.code(), Some(3), "{asked:?}");
@@ -365,8 +377,7 @@ fn the_cluster_file_of_a_new_machine_changes_no_replica() {
 fn a_cluster_of_one_owner_is_guarded_on_request_and_logs_who_agreed() {
     let cluster = Cluster::start(1);
     add_client(cluster.dir.path(), "carol", 1).unwrap();
-    done(&cluster, &["set", "alice", "--admin"]);
-    done(&cluster, &["approvals", "2"]);
+    require_two_unguarded(&cluster);
     done(&cluster, &["capacity", "--bytes", "1G"]);
     let log = || serde_json::from_str::<Value>(&done(&cluster, &["log", "--json"])).unwrap();
     assert_eq!(log()["guarded"], false);

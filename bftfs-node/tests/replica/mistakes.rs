@@ -4,7 +4,7 @@ use std::fs;
 
 use bftfs_certs::{make_client, replace_replica};
 
-use super::admin::{admin, admin_with, done, refused};
+use super::admin::{ALL, admin, admin_with, done, refused};
 use super::*;
 
 impl Cluster {
@@ -38,7 +38,7 @@ impl Cluster {
         certificate
     }
 
-    fn wait_for_advice(&self, id: usize, parts: &[&str]) -> Value {
+    pub(super) fn wait_for_advice(&self, id: usize, parts: &[&str]) -> Value {
         self.wait_until(id, |status| {
             let mut advice = status["verdict"]["advice"].as_array().unwrap().iter();
             advice.any(|text| parts.iter().all(|part| text.as_str().unwrap().contains(part)))
@@ -56,7 +56,7 @@ fn the_certificate_of_another_member_is_refused() {
     let cases: [(&[&str], &str); 3] = [
         (&["replica", "set", "0", "--certificate", &user], "not of replica 0"),
         (&["replica", "add", "--certificate", &next, "--address", &address], "not of replica 1"),
-        (&["add", "dave", "--certificate", &next], "not to a client"),
+        (&["add", "dave", "--certificate", &next], "not of the client"),
     ];
     for (arguments, reason) in cases {
         let said = refused(&cluster, "admin", arguments);
@@ -214,7 +214,8 @@ fn admit_carol(cluster: &Cluster) -> PathBuf {
     let [certificate, file] =
         ["client-carol/client.crt", "carol.toml"].map(|name| cluster.dir.path().join(name));
     let (certificate, out) = (certificate.to_str().unwrap(), file.to_str().unwrap());
-    done(cluster, &["add", "carol", "--admin", "--certificate", certificate, "--out", out]);
+    let add = ["add", "carol", "--admin", "--certificate", certificate, "--out", out];
+    done(cluster, &[&add[..], &ALL].concat());
     file
 }
 

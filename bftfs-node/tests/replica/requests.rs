@@ -7,41 +7,44 @@ use super::*;
 
 /// Runs the words of `line`, and returns its output and its warnings.
 #[track_caller]
-fn run(cluster: &Cluster, who: &str, line: &str, status: i32) -> (String, String) {
+pub(super) fn run(cluster: &Cluster, who: &str, line: &str, status: i32) -> (String, String) {
     let output = admin(cluster, who, &line.split(' ').collect::<Vec<_>>());
     assert_eq!(output.status.code(), Some(status), "{line}: {output:?}");
     (String::from_utf8(output.stdout).unwrap(), String::from_utf8(output.stderr).unwrap())
 }
 
 #[track_caller]
-fn has(text: &str, parts: &[&str]) {
+pub(super) fn has(text: &str, parts: &[&str]) {
     parts.iter().for_each(|part| assert!(text.contains(part), "no {part:?} in: {text}"));
 }
 
 /// The last command that a text suggests.
-fn suggested(text: &str) -> &str {
+pub(super) fn suggested(text: &str) -> &str {
     text.rsplit_once("bftfs-node admin ").unwrap().1.split(['`', '\n']).next().unwrap()
 }
 
 fn with_approvals(cluster: Cluster) -> Cluster {
-    for line in ["set alice --admin", "guard", "approvals 2"] {
+    for line in ["set alice --admin", "approvals 2"] {
         run(&cluster, "admin", line, 0);
     }
     cluster
 }
 
-fn add(cluster: &Cluster, name: &str, owner: &str) -> String {
-    make_client(cluster.dir.path(), owner, 1).unwrap();
-    let (certificate, _) = leaf_paths(cluster.dir.path(), &Subject::Client(owner.into()));
-    format!("add {name} --certificate {}", certificate.display())
+fn add(cluster: &Cluster, name: &str, subtree: &str) -> String {
+    make_client(cluster.dir.path(), name, 1).unwrap();
+    let (certificate, _) = leaf_paths(cluster.dir.path(), &Subject::Client(name.into()));
+    let file = certificate.display();
+    format!("add {name} --certificate {file} --subtree {subtree} --uids any --gids any")
 }
 
 #[test]
 fn what_was_reviewed_is_approved_together_and_nothing_later() {
-    let cluster = &with_approvals(Cluster::start(1));
+    let cluster = Cluster::start(1);
+    run(&cluster, "admin", "snapshot schedule daily --every 1d --keep 2d", 0);
+    let cluster = &with_approvals(cluster);
     let ask = |line: &str| run(cluster, "alice", line, 3);
     mkdir(&cluster.client("alice"), "hers").unwrap();
-    ask(&(add(cluster, "carol", "carol") + " --subtree /hers"));
+    ask(&add(cluster, "carol", "/hers"));
     ask("capacity --bytes 5T");
     let (stale, _) = run(cluster, "admin", "approvals", 0);
     let shortened = &suggested(&stale)["approve ".len()..][..12];
@@ -50,12 +53,15 @@ fn what_was_reviewed_is_approved_together_and_nothing_later() {
     }
     has(&ask("capacity --bytes 500T").1, &["replaced it", "5.00 TiB"]);
     has(&run(cluster, "admin", suggested(&stale), 1).1, &["nobody asks for"]);
-    ask("snapshot schedule rare --every 2d --keep 1h");
+    ask("snapshot schedule Daily --every 1d --keep 2d");
     let (review, _) = run(cluster, "admin", "approvals", 0);
-    has(&review, &["\"/hers\"", "500.00 TiB (until now", "warning: --keep 1h", "all 3 requests"]);
+    has(
+        &review,
+        &["\"/hers\"", "500.00 TiB (until now", "warning: \"Daily\" is", "all 3 requests"],
+    );
     let (late, _) = ask("retain late --for 1d");
     let (said, warned) = run(cluster, "admin", suggested(&review), 0);
-    has(&(said + &warned), &["3 of 3 changes are made", "unschedule rare"]);
+    has(&(said + &warned), &["3 of 3 changes are made", "unschedule Daily"]);
     has(&run(cluster, "admin", "list --json", 0).0, &[r#""subtree_path":"/hers""#]);
     assert_eq!(suggested(&run(cluster, "admin", "approvals", 0).0), suggested(&late));
 
@@ -75,7 +81,7 @@ fn what_was_reviewed_is_approved_together_and_nothing_later() {
 fn a_new_administrator_is_approved_last_and_a_refusal_stops_no_other() {
     let cluster = &with_approvals(Cluster::start(1));
     for line in
-        [&(add(cluster, "dave", "dave") + " --admin"), "retain a --for 1d", "retain b --for 1d"]
+        [&(add(cluster, "dave", "/") + " --admin"), "retain a --for 1d", "retain b --for 1d"]
     {
         run(cluster, "alice", line, 3);
     }
@@ -90,10 +96,11 @@ fn below_level_4_the_replaced_request_is_named() {
     let cluster = Cluster::start_three_at_level_1();
     run(&cluster, "admin", "raise-level --level 3", 0);
     let cluster = &with_approvals(cluster);
+    has(&run(cluster, "alice", "retain audit --for 7y", 1).1, &["level 4", "--append-only=false"]);
     run(cluster, "alice", "snapshot schedule hourly --every 1h --keep 2d", 3);
-    let (said, warned) = run(cluster, "alice", "retain audit --for 7y", 3);
+    let (said, warned) = run(cluster, "alice", "retain audit --for 7y --append-only=false", 3);
     has(&warned, &["only one at a time", "\"hourly\""]);
-    run(cluster, "admin", "retain other --for 7y", 3);
+    run(cluster, "admin", "retain other --for 7y --append-only=false", 3);
     has(&run(cluster, "admin", suggested(&said), 0).1, &["even an approval", "/other"]);
 }
 
@@ -109,7 +116,7 @@ fn a_likely_slip_is_named_with_a_command_that_undoes_it() {
         "retain audit2 --for 7y",
         "snapshot schedule daily --every 1d --keep 1d",
         "capacity --bytes 1G",
-        &(add(cluster, "dave", "dave") + " --read-only"),
+        &(add(cluster, "dave", "/") + " --read-only"),
     ] {
         assert_eq!(slip(line), "", "{line}");
     }
@@ -119,16 +126,16 @@ fn a_likely_slip_is_named_with_a_command_that_undoes_it() {
         ("retain Audit --for forever", "does not change \"/audit\""),
         ("retain audit --for 7d", "not 7y"),
         ("snapshot schedule dialy --every 1d --keep 2d", "beside \"daily\""),
-        ("snapshot schedule daily --every 2d --keep 1h", "--every 1d --keep 1d"),
     ] {
         let warned = slip(line);
         has(&warned, &[words]);
         assert_eq!(slip(suggested(&warned)), "", "{warned}");
     }
-    has(&slip("reserve audit --bytes 100"), &["means bytes"]);
+    has(&run(cluster, "admin", "snapshot schedule s --every 2d --keep 1h", 1).1, &["at least 2d"]);
+    has(&run(cluster, "admin", "reserve audit --bytes 100", 2).1, &["like 100M, or 100B"]);
     assert_eq!(slip("reserve audit --bytes 8M"), "");
     has(&slip("capacity --bytes 4M"), &["8.00 MiB reserved", "no room"]);
     has(&run(cluster, "admin", "capacity --bytes 1G", 0).1, &["8.00 MiB", "are reserved"]);
-    has(&slip(&(add(cluster, "bob", "carol") + " --admin")), &["names \"carol\""]);
+    run(cluster, "admin", "set alice --admin", 0);
     has(&slip("approvals 2"), &["one lost key"]);
 }

@@ -43,7 +43,7 @@ mod state;
 
 pub use admin::approvals::{approved_level, level_approval};
 pub use admin::capacity::{agreed_capacity, reported_disk};
-pub use admin::guard::ADMIN_LOG_ENTRIES_MAX;
+pub use admin::guard::{ADMIN_LOG_ENTRIES_MAX, is_guarded};
 pub use admin::raise::replicas_below;
 pub use admin::replicas::voting_report;
 pub use admin::succession::replace_administrators;

@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 
 use bftfs_net::cluster_file::{ClientMember, ClusterFile, Durability, ReplicaMember};
 use bftfs_net::hosts::{Hosts, Place};
-use bftfs_net::identity::Certificate;
 use bftfs_proto::Digest;
 use bftfs_proto::config::REPLICAS_MAX;
 use bftfs_proto::level::{Feature, LEVEL, joint_id_at_level};
@@ -87,7 +86,7 @@ pub fn make_member(
     let replica = Key::generate()?;
     let mut planned = vec![key_file(dir, "replica", &replica)];
     let administrator = if let Some(certificate) = administrator {
-        Certificate::load(certificate)?.key
+        crate::key_of_client(certificate, name)?
     } else {
         let (key, subject) = (Key::generate()?, Subject::Client(name.into()));
         planned.push(key_file(dir, subject.kind(), &key));

@@ -186,6 +186,7 @@ fn an_administrator_may_keep_the_key_on_another_machine() {
     fs::write(&saved, &text[..text.len() / 2]).unwrap();
     refused(&host, &with_saved, "holds no certificate");
     fs::write(&saved, format!("\u{feff}{}", text.replace('\n', "\r\n"))).unwrap();
+    refused(&host, &[&["member", "east"], &with_saved[2..]].concat(), "of \"client-west\", not");
     done(&host, &with_saved);
     assert!(!host.join("client.key").exists());
     all.found("laptop", &all.with_last(fs::read(host.join("west.member")).unwrap()));

@@ -22,6 +22,11 @@ impl Organisations {
         Self { founders: founders.map(|(id, client)| (*id, client.name.clone())).collect(), given }
     }
 
+    /// Only a joint cluster has founders.
+    pub(super) fn is_joint(&self) -> bool {
+        !self.founders.is_empty()
+    }
+
     /// A founder that no longer administers may have been replaced. It is not named, so that it is
     /// not blamed for the machine of its successor.
     pub(super) fn of(&self, replica: ReplicaId, tree: &Tree) -> Option<String> {

@@ -144,6 +144,8 @@ pub(crate) struct Agreed {
     pub(super) capacity: Capacity,
     /// Requests of administrators that wait for others.
     waiting_approvals: usize,
+    #[serde(skip)]
+    weak_approvals: Option<String>,
     pub(super) history: HistoryReport,
     pub(super) holds: usize,
     pub(super) reservations: Vec<ReservationReport>,
@@ -173,6 +175,11 @@ impl Agreed {
             revoked: revoked.map(|(id, _)| id).collect(),
             capacity: agreed_capacity(tree),
             waiting_approvals: approvals::waiting(tree, now),
+            weak_approvals: super::approvals::advice(
+                tree,
+                links.replicas(),
+                organisations.is_joint(),
+            ),
             history: HistoryReport::new(&history, now),
             holds: holds_taken(tree),
         }
@@ -240,6 +247,7 @@ impl StatusReport {
             used_percent: self.agreed.used_percent(),
             waiting_approvals: self.agreed.waiting_approvals,
             time_ahead_secs: self.time_ahead_secs,
+            weak_approvals: self.agreed.weak_approvals.clone(),
             late_schedules: late.map(|schedule| schedule.name.clone()).collect(),
             holds: self.agreed.holds,
             low_reservations: low.map(ReservationReport::title).collect(),

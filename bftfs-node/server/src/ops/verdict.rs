@@ -96,6 +96,8 @@ pub(crate) struct Facts {
     pub(crate) used_percent: u64,
     pub(crate) waiting_approvals: usize,
     pub(crate) time_ahead_secs: u64,
+    /// What to do if approvals bind too few administrators.
+    pub(crate) weak_approvals: Option<String>,
     pub(crate) late_schedules: Vec<String>,
     pub(crate) holds: usize,
     pub(crate) low_reservations: Vec<String>,
@@ -123,6 +125,7 @@ impl Facts {
         let faults_tolerated = if heard < needed { 0 } else { f.saturating_sub(faults) };
         let mut advice = self.advice();
         advice.extend(self.expiring());
+        advice.extend(self.weak_approvals.clone().map(|text| (Health::Warning, text)));
         advice.sort_by_key(|(health, _)| std::cmp::Reverse(*health));
         let worst = advice.first().map_or(Health::Good, |(health, _)| *health);
         let margin = match faults_tolerated {

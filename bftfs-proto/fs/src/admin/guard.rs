@@ -41,7 +41,8 @@ fn entry_key(number: u64) -> [u8; 9] {
 }
 
 /// Whether the cluster is guarded. Asking takes no step, as in a program of level 1.
-pub(crate) fn is_guarded(tree: &Tree) -> bool {
+#[must_use]
+pub fn is_guarded(tree: &Tree) -> bool {
     tree.uncounted(|| tree.contains(GUARD_KEY))
 }
 

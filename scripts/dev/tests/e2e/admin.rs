@@ -61,7 +61,11 @@ fn a_revoked_mount_is_refused_its_cache_and_saves_its_changes_durably_on_fuse() 
         let disk = lab.mount_with("disk", MountMode::RoLookup, &later)?;
         let saved = disk.point().join("saved");
         let options = ["-o", "commit=3600", "--rescue-dir", &saved.to_string_lossy()];
-        let mount = Guest::admit(lab, &[])?.mount_with(lab, MountMode::Relatime, &options)?;
+        let mount = Guest::admit(lab, &["--subtree", "/"])?.mount_with(
+            lab,
+            MountMode::Relatime,
+            &options,
+        )?;
         fs::write(mount.point().join("text"), "text")?;
         fs::read(mount.point().join("text"))?;
         fs::create_dir(mount.point().join("hers"))?;
@@ -145,7 +149,7 @@ impl Guest {
         let [certificate, out] =
             [&certificate, &cluster_file].map(|path| path.display().to_string());
         let add = ["add", "carol", "--certificate", &certificate, "--out", &out];
-        admin(lab, &[&add[..], rule].concat())?;
+        admin(lab, &[&add[..], &["--uids", "any", "--gids", "any"], rule].concat())?;
         Ok(Self { cluster_file })
     }
 

@@ -73,7 +73,7 @@ fn a_new_file_is_sent_at_its_close_and_only_where_it_was_written() {
         request.extra.push("-oasync_write,actimeo=600,commit=30s".into());
         let _a = lab.cluster.mount(&request)?;
         let _b = lab.mount("b", MountMode::Strict)?;
-        admin(lab, &["retain", "audit", "--for", "1h"])?;
+        admin(lab, &["retain", "audit", "--for", "1h", "--append-only=false"])?;
         let synchronous = lab.mount_with("c", MountMode::Relatime, &["-oasync_write,sync"]);
         let refusal = format!("{:#}", synchronous.err().context("it is mounted with -o sync")?);
         anyhow::ensure!(refusal.contains("-o async_write contradicts -o sync"), "{refusal}");

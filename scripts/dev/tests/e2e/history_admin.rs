@@ -123,7 +123,8 @@ fn the_status_and_the_metrics_show_a_schedule_its_first_snapshot_and_retention()
         run(lab, "retain /audit/ --for 7y --owner 104:root")?;
         let audit = fs::metadata(lab.mount("mnt", MountMode::Strict)?.point().join("audit"))?;
         assert_eq!((audit.uid(), audit.gid()), (104, 0));
-        let retained = json!({ "name": "audit", "period": "7y", "period_secs": 7 * 366 * 86_400 });
+        let mut retained = json!({ "name": "audit", "period": "7y", "append_only": true });
+        retained["period_secs"] = json!(7 * 366 * 86_400);
         assert_eq!(json_of(lab, "retained")?, json!({ "retained": [retained] }));
         run(lab, "hold audit")?;
         run(lab, "snapshot schedule yearly --every 1y --keep 2y")?;
@@ -151,7 +152,7 @@ fn a_log_spends_its_reservation_and_names_its_author() {
     with_cluster(1, |lab| {
         let http = Http::serve(lab)?;
         run(lab, "retain a\"b --for 7y")?;
-        has(&run(lab, "reserve a\"b --client dev --bytes 1000")?, &["--memory in 0 days"]);
+        has(&run(lab, "reserve a\"b --client dev --bytes 1000B")?, &["--memory in 0 days"]);
         let mount = lab.mount("mnt", MountMode::Strict)?;
         let mut log = fs::File::create(mount.point().join("a\"b/x y\n"))?;
         run(lab, "snapshot take empty")?;
@@ -165,8 +166,8 @@ fn a_log_spends_its_reservation_and_names_its_author() {
             ("authors a\"b/z", REFUSED, "there is no \"/a"),
             ("authors a\"b --snapshot z", REFUSED, "no snapshot \"z\""),
             ("authors z", REFUSED, "in no retained directory"),
-            ("reserve z --bytes 1", REFUSED, "is no retained directory"),
-            ("reserve a\"b --client z --bytes 1", REFUSED, "no client \"z\""),
+            ("reserve z --bytes 1M", REFUSED, "is no retained directory"),
+            ("reserve a\"b --client z --bytes 1M", REFUSED, "no client \"z\""),
             ("reserve a\"b --remove", REFUSED, "no reservation of all other"),
             ("reserve a\"b --bytes 1P", REFUSED, "free and unreserved"),
             ("reserve a\"b --bytes 5P", USAGE, "can be reserved"),
@@ -209,9 +210,9 @@ fn an_approver_sees_what_is_asked_and_nothing_changes_before() {
             assert_ne!(lists(lab)?, before);
         }
         let old = "(until now every 1y, kept for 2y)";
-        ask(lab, "snapshot schedule s --every 1w --keep 1h", &format!("7d, kept for 1h {old}"))?;
+        ask(lab, "snapshot schedule s --every 1h --keep 1w", &format!("1h, kept for 7d {old}"))?;
         ask(lab, "snapshot unschedule s", &format!("end the schedule \"s\" {old}"))?;
-        let logged = "retain \"/a\" for 7y\n    asked for by admin, approved by dev";
+        let logged = "retain \"/a\" for 7y; append-only\n    asked for by admin, approved by dev";
         has(&run(lab, "log")?, &[logged, "remove 2 snapshots: number "]);
         Ok(())
     });
@@ -488,7 +489,7 @@ mod long {
     #[test]
     fn the_limits_of_snapshots_are_named() {
         with_cluster(1, |lab| {
-            run(lab, "snapshot schedule s --every 1y --keep 1d")?;
+            run(lab, "snapshot schedule s --every 1y --keep 1y")?;
             await_status(lab, "snapshots", 1)?;
             let list = json_of(lab, "snapshot list")?;
             let mut names = list["snapshots"][0]["name"].as_str().context("a name")?.to_owned();

@@ -18,6 +18,8 @@ pub(crate) const SOUTH: &str = "replica-2";
 pub(crate) const WEST: &str = "replica-3";
 /// The one that takes its place.
 pub(crate) const NEWCOMER: &str = "carol";
+/// The options of `add` that limit nothing.
+pub(crate) const ALL: &str = "--subtree / --uids any --gids any";
 const START: &str = "nohup bftfs-node run >>/var/log/bftfs.log 2>&1 &";
 
 pub(crate) struct Hosts<'a> {
@@ -104,17 +106,19 @@ impl<'a> Hosts<'a> {
         let before = state()?;
         let own = "--certificate /etc/bftfs-own/client.crt";
         self.run(WEST, "bftfs-certs request mallory --dir /etc/bftfs-own")?;
-        self.admin(WEST, &format!("add mallory {own} --out /etc/bftfs-own/cluster.toml"), 3)?;
-        self.admin(WEST, &format!("set alice {own}"), 3)?;
+        self.admin(WEST, &format!("add mallory {own} {ALL} --out /etc/bftfs-own/cluster.toml"), 3)?;
+        self.run(WEST, "bftfs-certs request alice --dir /etc/bftfs-alice")?;
+        self.admin(WEST, "set alice --certificate /etc/bftfs-alice/client.crt", 3)?;
         let waiting = self.admin(EAST, "approvals", 0)?;
         ensure!(waiting.contains("ANOTHER KEY") && waiting.contains("by west"), "{waiting}");
         let replica = format!("replica set 0 {own} --unchecked");
         for change in
-            ["set west --read-write", "capacity --bytes 1", "approvals 1", "revoke east", &replica]
+            ["set west --read-write", "capacity --bytes 1B", "approvals 3", "revoke east", &replica]
         {
             self.admin(WEST, change, 3)?;
         }
-        let said = self.admin(WEST, &format!("add second {own} --admin --out second.toml"), 1)?;
+        let said =
+            self.admin(WEST, &format!("add mallory {own} {ALL} --admin --out second.toml"), 1)?;
         ensure!(said.contains("two votes"), "{said}");
         self.run(WEST, "test ! -e second.toml")?;
         let said = self.admin(WEST, "add mallory --certificate /etc/bftfs-own/client.key", 1)?;
@@ -146,11 +150,8 @@ impl<'a> Hosts<'a> {
     pub(crate) fn expel_west(&self) -> Result<()> {
         self.agree(EAST, SOUTH, "revoke west")?;
         self.run(NEWCOMER, "bftfs-certs request centre; cp /etc/bftfs/client.crt centre.crt")?;
-        self.agree(
-            EAST,
-            NORTH,
-            "add centre --certificate centre.crt --admin --read-only --out centre.toml",
-        )?;
+        let add = "add centre --certificate centre.crt --admin --read-only --out centre.toml";
+        self.agree(EAST, NORTH, &format!("{add} {ALL}"))?;
         self.run(NEWCOMER, "cp centre.toml /etc/bftfs/cluster.toml")?;
         self.compare(&[EAST, NEWCOMER])?;
         self.run(NEWCOMER, "bftfs-certs replica 3 --address 192.0.2.22:4800; bftfs-node format")?;

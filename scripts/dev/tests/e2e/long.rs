@@ -72,13 +72,16 @@ fn a_replica_of_0_4_0_stays_in_step_until_the_level_is_raised() {
 fn stays_in_step(commit: &str, is_left_behind: fn(&Lab) -> bool) {
     let old = released(commit).expect("the release is built");
     with_options(
-        |options| options.programs = Some(old),
+        |options| options.programs = Some(old.clone()),
         |lab| {
             let mount = lab.mount("mnt", MountMode::Strict)?;
             let raise =
                 |client| lab.cluster.admin_as(client)?.arg("raise-level").output().context(client);
             admin(lab, &["set", "dev", "--admin"])?;
-            admin(lab, &["approvals", "2"])?;
+            // This release would guard the cluster, which level 1 cannot do.
+            let mut released = Command::new(old.join("bftfs-node"));
+            released.args(lab.cluster.admin_as("admin")?.get_args()).args(["approvals", "2"]);
+            ensure!(released.status()?.success(), "two administrators are not required");
             upgrade(lab, 0)?;
             upgrade(lab, 2)?;
             ensure!(raise("dev")?.status.code() == Some(3), "it waits for an approval");

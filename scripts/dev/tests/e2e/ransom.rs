@@ -123,7 +123,7 @@ impl Scene<'_> {
     /// Three administrators, of whom two have to agree, and a small quota.
     fn found(&self) -> Result<()> {
         let quota = format!("capacity --bytes {}", HOLDER_BYTES + (8 << 20));
-        for change in ["set dev --admin", "set mallory --admin", &quota, "guard", "approvals 2"] {
+        for change in ["set dev --admin", "set mallory --admin", &quota, "approvals 2"] {
             self.admin(HONEST[0], change, 0)?;
         }
         // `--as-before` finds only rules that the log has.
@@ -135,7 +135,7 @@ impl Scene<'_> {
         for change in [
             &format!("snapshot remove {good}"),
             "snapshot unschedule weekly",
-            "snapshot schedule weekly --every 1w --keep 1s",
+            "snapshot schedule weekly --every 1min --keep 1min",
             "snapshot take lasting --keep 1y",
             "approvals 1",
             "capacity --bytes 1",

@@ -96,7 +96,7 @@ fn a_receipt_in_a_retained_directory_is_whole_or_leaves_nothing() {
         ssh-keygen -q -t ed25519 -N '' -f key; echo "east $(<key.pub)" >signers
         sign() { admin receipt s tree --out m/kept/r --signer east --sign $1; }
         fails 'cannot sign' sign signers
-        admin reserve kept --bytes 300; fails 'No space' sign key
+        admin reserve kept --bytes 300B; fails 'No space' sign key
         [[ -z $(ls -A m/kept) ]]
         admin reserve kept --remove; sign key
         [[ $(ls -A m/kept) == r ]]
@@ -113,7 +113,7 @@ fn a_receipt_that_ran_out_of_room_for_its_names_is_finished_later() {
         touch m/kept/other/notes; sync m/tree; admin snapshot take s
         ssh-keygen -q -t ed25519 -N '' -f key; echo "east $(<key.pub)" >signers
         sign() { admin receipt s $1 --out m/kept/$2 --signer east --sign key; }
-        admin reserve kept --bytes 1M --memory 2500; fails 'No space' sign tree r
+        admin reserve kept --bytes 1M --memory 2500B; fails 'No space' sign tree r
         [[ -n $(ls m/kept/r) && ! -e m/kept/r/statement ]]; first=$said
         admin reserve kept --remove; before=$(ls m/kept/*)
         fails 'give --out a new' sign / r; fails 'give --out a new' sign tree other
@@ -268,7 +268,7 @@ mod long {
             next_day() {
                 sync m/t
                 while [[ ${days[*]} == *$(date -ud '-2 seconds' +%FT%H%MZ) ]]; do sleep 1; done
-                admin snapshot schedule day --every 1y --keep $((${#days[@]} + 1))d
+                admin snapshot schedule day --every 1y --keep $((${#days[@]} + 1))y
                 until day=$(admin snapshot list | grep -o 'day-[^ ]*Z' | tail -1) &&
                     [[ ${days[*]} != *$day ]]; do sleep 0.1; done
                 days+=($day)

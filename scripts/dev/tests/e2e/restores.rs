@@ -11,6 +11,7 @@ use crate::tools::run_script;
 /// Each directory stands for the `/etc/bftfs` of a machine. The service's user is 900.
 const FUNCTIONS: &str = r#"
     umask 022; chmod 755 .; mkdir mnt; cp "$NODE" node; pids=()
+    everything='--subtree / --uids any --gids any'
     of() { echo --cluster $1/cluster.toml --cert $1/$2.crt --key $1/$2.key; }
     certs() { "$CERTS" "${@:2}" --dir $1; }
     node() { ./node "${@:2}" $(of $1 replica) --data $1/data; }
@@ -39,7 +40,7 @@ const OWNER: &str = r#"
     r=ca/replica-0 a=ca/client-admin c=ca/client-carol
     new_disk $r; node $r format; start $r
     certs ca client --unlisted carol
-    admin $a add carol --certificate $c/client.crt --out $c/cluster.toml
+    admin $a add carol --certificate $c/client.crt $everything --out $c/cluster.toml
     admin $a set admin --certificate $a/client.crt
     admin $a set alice --admin; admin $a approvals 2
     mount $c; echo kept >mnt/file; unmount
@@ -86,10 +87,10 @@ const JOINT: &str = r#"
     found
     for it in $all; do new_disk $it; node $it format; start $it; done
     certs carol request carol; certs centre request centre
-    agree east north add carol --certificate carol/client.crt
+    agree east north add carol --certificate carol/client.crt $everything
     admin east set carol --out carol/cluster.toml
     agree east north revoke west
-    agree east north add centre --certificate centre/client.crt --admin --read-only
+    agree east north add centre --certificate centre/client.crt $everything --admin --read-only
     mount carol; echo kept >mnt/file; unmount
     back_up east; stop; cp east/cluster.toml former.toml
 
@@ -136,7 +137,7 @@ const SUCCEEDED: &str = r#"
     r=ca/replica-0 a=ca/client-admin c=ca/client-carol
     new_disk $r; node $r format; start $r
     certs ca client --unlisted carol
-    admin $a add carol --certificate $c/client.crt --out $c/cluster.toml --admin
+    admin $a add carol --certificate $c/client.crt $everything --out $c/cluster.toml --admin
     admin $a set alice --admin; admin ca/client-alice revoke admin
     back_up $r; stop; cp ca/cluster.toml former.toml
     certs ca new-id; new_disk $r
@@ -451,7 +452,7 @@ fn a_key_that_an_acl_lets_another_user_read_is_refused() -> Result<()> {
 fn an_entry_from_a_cluster_of_one_owner_adds_no_founder() -> Result<()> {
     let script = r"
         certs carol request carol; agree east north revoke west
-        agree east north add carol --certificate carol/client.crt --admin
+        agree east north add carol --certificate carol/client.crt $everything --admin
         admin east set carol --out carol/cluster.toml; admin carol list
         cp east/cluster.toml carol; echo 'admin = true' >>carol/client.entry
         mkdir out; admin carol set carol --out out/cluster.toml
@@ -522,8 +523,8 @@ fn root_reads_a_users_file_through_that_users_link() -> Result<()> {
     run(r"
         certs ca init --replicas 1 --port $PORT
         mv ca/ca.key safe; ln -s ../safe ca/ca.key; chown -h 900 ca/ca.key
-        fails 'root does not follow' certs ca client bob
-        chown 900 safe; certs ca client bob
+        fails 'root does not follow' certs ca client --yes bob
+        chown 900 safe; certs ca client --yes bob
     ")
 }
 
@@ -581,8 +582,8 @@ fn a_replaced_key_is_named_although_the_former_file_is_older() -> Result<()> {
         new_disk $r; node $r format; start $r
         admin $a set alice --admin; certs ca new-key admin
         admin ca/client-alice set admin --certificate $a/client.crt
-        certs ca client --unlisted third
-        admin ca/client-alice set admin --certificate ca/client-third/client.crt
+        certs third request admin
+        admin ca/client-alice set admin --certificate third/client.crt
         back_up $r; stop; certs ca new-id; new_disk $r
         node $r restore --from backups --signed-by former.toml --new-administrators 2>said
         grep '"admin" administers again' said
@@ -597,7 +598,7 @@ fn daily_receipts_are_refused_where_a_change_can_keep_its_ctime() -> Result<()> 
         certs ca init --replicas 1 --port $PORT --level 3
         r=ca/replica-0 a=ca/client-admin; node $r format
         {older:?} run --level 3 $(of $r replica) --data $r/data &>>log & pids+=($!)
-        admin $a snapshot schedule day --every 1y --keep 1d
+        admin $a snapshot schedule day --every 1y --keep 1y
         until admin $a snapshot list | grep day-; do sleep 0.1; done
         fails 'level 4' admin $a receipt day / --each --latest 1 --out r
         "#
@@ -615,12 +616,12 @@ mod long {
             mount $a; mkdir -p mnt/t/old; unmount
             has() { [[ $(admin $a snapshot list | grep -c day-) == $1 ]]; }
             each() { admin $a receipt day t --each --latest 1 --out r; }
-            admin $a snapshot schedule day --every 1y --keep 1d; until has 1; do sleep 1; done
+            admin $a snapshot schedule day --every 1y --keep 1y; until has 1; do sleep 1; done
             each; back_up $r; stop; cp ca/cluster.toml former.toml
             certs ca new-id; new_disk $r; node $r restore --from backups --signed-by former.toml
             start $r
             while [[ -e r/day-$(date -ud '-2 seconds' +%FT%H%MZ) ]]; do sleep 1; done
-            admin $a snapshot schedule day --every 1y --keep 2d; until has 2; do sleep 1; done
+            admin $a snapshot schedule day --every 1y --keep 2y; until has 2; do sleep 1; done
             each; [[ $(grep -h ^cluster r/day-*/old/statement | uniq | wc -l) == 2 ]]
             "#,
         )

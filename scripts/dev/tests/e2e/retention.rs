@@ -107,7 +107,7 @@ fn a_case_arrives_within_its_grace_and_is_held_and_a_wrong_file_is_erased() {
             Ok(())
         };
         says("retain cases --for 7y --append-only --grace 1h", 0, "append-only; for 1h")?;
-        says("retain --append-only logs --for 7y", 0, "append-only")?;
+        says("retain logs --for 7y", 0, "append-only")?;
         bash(lab, OPTIONS)?;
         says("snapshot take before", 0, "done")?;
         says("hold /cases/17/", 0, "put \"/cases/17\" on hold")?;

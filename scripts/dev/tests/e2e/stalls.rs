@@ -95,7 +95,9 @@ fn a_replica_serves_while_its_certificates_and_cluster_file_hang() {
     with_cluster(1, |lab| {
         let (dir, own) = (lab.cluster.dir(), lab.directory("own")?);
         let mut certs = Command::new(find("bftfs-certs")?);
-        ensure!(certs.args(["client", "eve", "--dir"]).arg(dir).output()?.status.success());
+        ensure!(
+            certs.args(["client", "--yes", "eve", "--dir"]).arg(dir).output()?.status.success()
+        );
         for name in ["cluster.toml", "ca.crt"] {
             fs::copy(dir.join(name), own.join(name))?;
             hang(&dir.join(name))?;

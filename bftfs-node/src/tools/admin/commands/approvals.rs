@@ -8,6 +8,7 @@ use bftfs_fs::approvals::REQUESTS_MAX;
 use bftfs_fs::history::HistoryChange;
 use bftfs_fs::{AdminRequest, Errno, Operation};
 use bftfs_net::cluster_file::ReplicaMember;
+use bftfs_node_server::ops::joint_approvals;
 use bftfs_node_server::period::date;
 use bftfs_proto::Digest;
 use clap::Args;
@@ -131,16 +132,39 @@ pub(super) fn list_requests(session: &Session, as_json: bool) -> anyhow::Result<
     Ok(())
 }
 
-/// Sets how many administrators have to ask for a change.
+/// Sets how many administrators have to ask for a change. Several bind nobody while one can admit
+/// a key, so the cluster is guarded first.
 pub(super) fn set_approvals(session: &Session, needed: u32) -> anyhow::Result<()> {
+    let administrators = session.administrators()?;
+    // The replicas check this too, but the guard cannot be undone.
+    ensure!(
+        (1..=administrators.min(REQUESTS_MAX)).contains(&(needed as usize)),
+        "{needed} administrators cannot be needed: there must be as many, and it can be 1 to \
+         {REQUESTS_MAX}"
+    );
+    if session.file.is_joint() && needed < session.requests()?.needed {
+        let replicas = session.agreed()?.file.count();
+        let least = joint_approvals(replicas);
+        ensure!(
+            needed >= least,
+            "the number was not changed: a joint cluster of {replicas} replicas needs {least} \
+             approvals, one more than the faulty organisations that it tolerates"
+        );
+    }
+    if needed > 1 {
+        guard::ensure_guarded(session).inspect_err(|error| {
+            if error.is::<Requested>() {
+                eprintln!("the guard comes first: when it is approved, repeat this command");
+            }
+        })?;
+    }
     match request(session, Operation::SetApprovals { needed })? {
         Ok(_) => println!("{}", rule(needed)),
         Err(Errno::EPERM) => bail!(NO_ADMINISTRATOR),
-        Err(Errno::ERANGE) => bail!(
-            "{needed} administrators cannot be needed: there must be as many, and it can be 1 \
-             to {REQUESTS_MAX}"
-        ),
         Err(errno) => bail!("the number was not changed: {errno}"),
+    }
+    if needed > 1 {
+        println!("{GUARDED}");
     }
     Ok(())
 }
@@ -195,8 +219,13 @@ fn agree(
     if let Operation::SetReplica { replica, key, address, former } = *change {
         let new = key.map(|key| ReplicaMember { key, address });
         let file = session.agreed()?.file;
-        // Whoever asked may have left out this check.
+        // Whoever asked may have left out these checks.
         new.map_or(Ok(()), |new| replicas::check(&file, replica, new))?;
+        if key.is_none() {
+            replicas::check_departure(session, &file)?;
+        } else if former.is_none() {
+            replicas::check_growth(session, &file)?;
+        }
         if !unchecked {
             replicas::check_answers(session, &file, replica, new)?;
         }
@@ -223,6 +252,7 @@ fn agree(
         if let HistoryChange::Take { .. } = change {
             history::gather(session)?;
         }
+        retention::check_stated(session, change)?;
         history::change_history(session, change)
     } else {
         bail!("the replicas run another version")

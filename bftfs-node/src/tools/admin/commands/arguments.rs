@@ -15,6 +15,7 @@ use clap::builder::{OsStringValueParser, TypedValueParser as _};
 use clap::{Args, Subcommand};
 
 use super::diff::Diff;
+use super::rule::parse_id;
 
 #[derive(Subcommand)]
 pub(super) enum Command {
@@ -74,7 +75,8 @@ pub(super) struct Retain {
     #[arg(long, value_name = "USER:GROUP", value_parser = owner)]
     pub(super) owner: Option<(u32, u32)>,
     /// Outside the grace of a file, also refuse O_RDWR, appends to a read-only file that its maker
-    /// has closed, and more than 1 GiB of holes. If not given, it stays unchanged
+    /// has closed, and more than 1 GiB of holes [default: true for a new directory, and otherwise
+    /// unchanged]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
     #[arg(default_missing_value = "true")]
     pub(super) append_only: Option<bool>,
@@ -158,8 +160,10 @@ fn owner(text: &str) -> anyhow::Result<(u32, u32)> {
 fn id(kind: &str, database: &str, name: &str) -> anyhow::Result<u32> {
     if name.trim_start_matches([' ', '+', '-']).bytes().all(|byte| byte.is_ascii_digit()) {
         // For chown(2), the last number means nobody.
-        let id = name.parse().ok().filter(|&id| id != u32::MAX);
-        return id.with_context(|| format!("the number of a {kind} is from 0 to {}", u32::MAX - 1));
+        let id = parse_id(name).filter(|&id| id != u32::MAX);
+        return id.with_context(|| {
+            format!("the number of a {kind} is from 0 to {}, without leading zeros", u32::MAX - 1)
+        });
     }
     let found = process::Command::new("getent").args(["--", database, name]).output();
     let found = found.map_err(|error| anyhow!("cannot run getent ({error}): give numbers"))?;

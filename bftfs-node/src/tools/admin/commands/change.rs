@@ -250,7 +250,7 @@ pub(super) fn review<'a>(
 }
 
 /// Tells of a slip after the change was requested, or else made.
-pub(super) fn warn(slip: &Slip, requested: Option<&Requested>) {
+fn warn(slip: &Slip, requested: Option<&Requested>) {
     let withdraw = |it: &Requested| format!("`bftfs-node admin withdraw {}`", it.change);
     let undo = requested.map_or_else(|| slip.undo.clone(), withdraw);
     eprintln!("warning: {}. To undo this, run {undo}", slip.what);

@@ -3,24 +3,23 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
-use bftfs_certs::allotted_id;
+use bftfs_certs::{allotted_id, key_of_client};
 use bftfs_fs::approvals::approved_level;
 use bftfs_fs::{AdminRequest, Errno, Operation, Outcome, RegisteredClient, Rule, Time};
 use bftfs_net::cluster_file::is_client_name;
-use bftfs_net::identity::{Certificate, Identity, dns_names};
+use bftfs_net::identity::Identity;
 use bftfs_proto::Digest;
 use bftfs_proto::auth::PublicKey;
 use bftfs_proto::types::{ClientId, Principal};
 use clap::Args;
 use serde_json::{Value, json};
 
-use super::change::{Requested, request, warn};
+use super::change::{Requested, request};
 use super::handout::{Handout, hand_out};
 use super::rule::{RuleOptions, rule};
 use crate::tools::admin::connection::clients::{KnownClient, Paths, is_admin};
 use crate::tools::admin::connection::{Session, Unconfirmed};
 use crate::tools::admin::wording::review::shown;
-use crate::tools::admin::wording::slips::Slip;
 use crate::tools::text;
 
 const GIVE_RULE: &str = "give a complete rule with --read-only or --read-write, --subtree, --uids, \
@@ -33,7 +32,7 @@ struct IdTaken;
 
 #[derive(Args)]
 pub(super) struct Add {
-    /// Its certificate (PEM)
+    /// Its certificate (PEM), made for this name
     #[arg(long)]
     certificate: PathBuf,
     /// The client's name
@@ -100,10 +99,12 @@ pub(super) fn add(session: &Session, add: &Add) -> anyhow::Result<()> {
         "the name {name:?} must be lower-case letters, digits and hyphens, at most 50"
     );
     ensure!(name.parse::<u32>().is_err(), "the name \"{name}\" would be taken for an id");
-    let key = client_key(session, certificate)?;
+    let key = client_key(session, certificate, name)?;
     // The users of a joint cluster make their certificates themselves.
     let allotted = allotted_id(certificate).filter(|_| !session.file.is_joint());
     let mut id = choose_id(session, &key, name, allotted)?;
+    let file = certificate.display();
+    options.require_reach(&format!("bftfs-node admin add {name} --certificate {file} ..."))?;
     let rule = rule(session, options, Rule::default())?;
     let client = RegisteredClient { name: name.into(), key: Some(key), rule: Some(rule) };
     loop {
@@ -139,10 +140,6 @@ fn change_client(
     }
     if written.as_ref().is_err_and(|it| !it.is::<Requested>() && !it.is::<Unconfirmed>()) {
         handout.iter().for_each(Handout::withdraw);
-    } else if let Some(slip) =
-        certificate.and_then(|it| Slip::of_certificate(&dns_names(it).ok()?, &client.name))
-    {
-        warn(&slip, written.as_ref().err().and_then(anyhow::Error::downcast_ref));
     }
     written?;
     println!("{}", shown(&KnownClient { id, client, listed_only: false }, &paths));
@@ -217,7 +214,7 @@ pub(super) fn set(session: &Session, set: &Set) -> anyhow::Result<()> {
              its new key under another name",
             client.name
         );
-        client.key = Some(client_key(session, certificate)?);
+        client.key = Some(client_key(session, certificate, &known.client.name)?);
     }
     let pinned = session.file.clients.get(&id).map(|member| member.key);
     let key = client.key.or(pinned).filter(|_| certificate.is_some() || out.is_some());
@@ -268,15 +265,11 @@ fn check_administrators(session: &Session, new: ClientId) -> anyhow::Result<()> 
     Ok(())
 }
 
-/// Reads the key in a client's certificate.
-fn client_key(session: &Session, certificate: &Path) -> anyhow::Result<PublicKey> {
-    let key = Certificate::load(certificate)?.key;
+/// Reads the key in a certificate that was made for the client with this name.
+fn client_key(session: &Session, certificate: &Path, name: &str) -> anyhow::Result<PublicKey> {
+    let key = key_of_client(certificate, name).context("nothing was changed")?;
     if let Some(replica @ Principal::Replica(_)) = session.file.principal(&key) {
         bail!("this certificate belongs to {replica}, not to a client");
-    }
-    // It may be the next one of a replica, which could never use its key then.
-    if let Some(name) = dns_names(certificate)?.iter().find(|it| it.starts_with("replica-")) {
-        bail!("this certificate belongs to {name:?}, not to a client");
     }
     Ok(key)
 }

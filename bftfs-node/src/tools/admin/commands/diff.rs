@@ -17,9 +17,6 @@ use crate::tools::admin::connection::walk::{Tree, Visit, Walk};
 use crate::tools::progress::progress_names;
 use crate::tools::text::shown;
 
-const TOO_EARLY: &str = "warning: below level 4, a faulty client can hide a change from this list. \
-                         --contents finds it";
-
 #[derive(Args)]
 pub(super) struct Diff {
     /// The earlier snapshot
@@ -30,7 +27,7 @@ pub(super) struct Diff {
     #[arg(default_value = "/", value_parser = Names::parser())]
     path: Names,
     /// Also compare the bytes and extended attributes of files that seem unchanged. This is slow,
-    /// and needed only across a restore, or if OLD is from before level 4
+    /// and needed only across a restore, or if the cluster has reached level 4 since OLD
     #[arg(long)]
     contents: bool,
 }
@@ -49,9 +46,8 @@ pub(super) fn diff(session: &Session, diff: &Diff, as_json: bool) -> anyhow::Res
     if tops == [None, None] {
         return Err(absent(&diff.path, "either snapshot"));
     }
-    if !diff.contents && session.retention()?.is_none() {
-        eprintln!("{TOO_EARLY}");
-    }
+    // Below level 4, a faulty client can change a file and keep its attributes.
+    let compares_contents = diff.contents || session.retention()?.is_none();
     let is_tree = tops.iter().flatten().any(|top| directory(top).is_some());
     if let [Some(old), Some(new)] = &tops
         && old.kind == new.kind
@@ -66,7 +62,7 @@ pub(super) fn diff(session: &Session, diff: &Diff, as_json: bool) -> anyhow::Res
         match (old, new) {
             (Some(old), Some(new)) => {
                 let is_same = old.file == new.file
-                    && (!diff.contents
+                    && (!compares_contents
                         || has_same_contents(both, &new.file)
                             .with_context(|| format!("cannot compare {}", shown(&new.path)))?);
                 if is_same { Ok(()) } else { Ok(list.add(CHANGED, &new.path)?) }

@@ -50,7 +50,8 @@ enum Command {
     /// List the clients and their access rules
     List,
     /// Admit a client by its certificate (`bftfs-certs request`, or `bftfs-certs client
-    /// --unlisted`), and print what its user needs
+    /// --unlisted`), and print what its user needs. --subtree, --uids and --gids are required;
+    /// within them, it may write unless --read-only is given
     Add(clients::Add),
     /// Change the access rule of a client. Options that are not given stay unchanged. To restore
     /// access after `revoke`, give a complete rule or --as-before
@@ -67,8 +68,8 @@ enum Command {
     },
     /// List what waits for other administrators, or set how many have to ask for a change of a
     /// replica, of an administrator, of the level, of snapshots, of retention, of a reservation, or
-    /// of this number. A joint cluster begins with f+1, who also have to ask for access of clients
-    /// and for capacity; any other with one
+    /// of this number. More than one also guards the cluster: see `guard`. A joint cluster begins
+    /// with f+1, and cannot have fewer; any other begins with one
     Approvals {
         /// How many
         administrators: Option<u32>,
@@ -86,7 +87,8 @@ enum Command {
     /// Withdraw what you asked for last, or other requests of yours
     Withdraw(approvals::Withdraw),
     /// Have approvals also cover the access of clients and the capacity. Below level 4, this also
-    /// starts `log`. A joint cluster is guarded from its beginning. This cannot be undone
+    /// starts `log`. A joint cluster is guarded from its beginning, and any other by `approvals 2`
+    /// too. This cannot be undone
     Guard,
     /// List the latest changes, with who asked for and who approved each. Below level 4, only a
     /// guarded cluster has them, and without restores and snapshots for up to 30 days

@@ -20,6 +20,15 @@ pub(super) fn is_restore(change: &Operation) -> bool {
 }
 
 pub(super) fn guard(session: &Session) -> anyhow::Result<()> {
+    ensure_guarded(session)?;
+    println!("the cluster is guarded: {GUARDED}");
+    if session.requests()?.needed == 1 {
+        println!("one administrator still suffices: see `bftfs-node admin approvals`");
+    }
+    Ok(())
+}
+
+pub(super) fn ensure_guarded(session: &Session) -> anyhow::Result<()> {
     let (guarded, _) = session.read_log(u64::MAX)?.context(TOO_EARLY)?;
     if !guarded {
         // Their access stays as it is. With a record, one administrator can still revoke them.
@@ -29,10 +38,6 @@ pub(super) fn guard(session: &Session) -> anyhow::Result<()> {
         if let Err(errno) = request(session, Operation::Guard)? {
             bail!("the cluster is not guarded: {errno}");
         }
-    }
-    println!("the cluster is guarded: {GUARDED}");
-    if session.requests()?.needed == 1 {
-        println!("one administrator still suffices: see `bftfs-node admin approvals`");
     }
     Ok(())
 }

@@ -13,6 +13,7 @@ use bftfs_net::cluster_file::ReplicaMember;
 use bftfs_net::hosts::Place;
 use bftfs_net::identity::{Certificate, dns_names};
 use bftfs_net::{ClusterFile, Links};
+use bftfs_node_server::ops::joint_approvals;
 use bftfs_proto::Digest;
 use bftfs_proto::auth::PublicKey;
 use bftfs_proto::config::REPLICAS_MAX;
@@ -41,7 +42,7 @@ pub(super) enum Command {
     /// Give a replica a new key, a new address, or both. What had its place before counts no more
     Set(Change),
     /// Add a replica after the last one. It must be running, with the files from `bftfs-certs
-    /// replica`
+    /// replica`. A joint cluster first needs f+1 approvals for its new size
     Add(Addition),
     /// Remove the last replica. Its program stops by itself. To retire another machine, first give
     /// its place to the machine of the last one with `set`
@@ -104,6 +105,7 @@ fn add_replica(session: &Session, addition: &Addition) -> anyhow::Result<()> {
     advise(Some(&addition.address), replica);
     ensure!(file.count() < REPLICAS_MAX, "a cluster has at most {REPLICAS_MAX} replicas");
     check(&file, replica, new)?;
+    check_growth(session, &file)?;
     check_awaited(awaited)?;
     if !addition.unchecked {
         check_name(&addition.certificate, replica)?;
@@ -124,12 +126,39 @@ fn remove_replica(session: &Session, replica: ReplicaId, unchecked: bool) -> any
          set`: to a new machine, or to that of replica {last} once that is removed"
     );
     ensure!(n > 4, "{n} replicas are the fewest that can tolerate a faulty one");
+    check_departure(session, &file)?;
     check_awaited(awaited.filter(|awaited| *awaited != replica))?;
     if !unchecked {
         check_answers(session, &file, replica, None)?;
     }
     let ReplicaMember { key, address } = file.replicas[replica.0 as usize];
     change_replica(session, replica, None, address, Some(key))
+}
+
+/// Refuses one more replica if the faulty organisations that a joint cluster then tolerates could
+/// approve a change by themselves.
+pub(super) fn check_growth(session: &Session, file: &ClusterFile) -> anyhow::Result<()> {
+    let replicas = file.count() + 1;
+    let least = joint_approvals(replicas);
+    ensure!(
+        !file.is_joint() || session.requests()?.needed >= least,
+        "no replica was added: a joint cluster of {replicas} replicas needs {least} approvals, one \
+         more than the faulty organisations that it tolerates. First run\n  bftfs-node admin \
+         approvals {least}"
+    );
+    Ok(())
+}
+
+/// Refuses one replica less if a joint cluster would then have more administrators than replicas.
+pub(super) fn check_departure(session: &Session, file: &ClusterFile) -> anyhow::Result<()> {
+    let administrators = session.administrators()?;
+    ensure!(
+        !file.is_joint() || administrators < file.count(),
+        "no replica was removed: {administrators} administrators would be left for {} replicas. \
+         First revoke that of the organisation that leaves:\n  bftfs-node admin revoke NAME",
+        file.count() - 1
+    );
+    Ok(())
 }
 
 /// Checks that those answer on whom the cluster will depend: the replica, if another machine

@@ -1,6 +1,6 @@
 //! `bftfs-node admin reserve` and `reservations`.
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use bftfs_fs::history::{BALANCE_MAX, Balance, HistoryChange};
 use bftfs_net::input::{parse_bytes, parse_count};
 use bftfs_node_server::reservations::ReservationReport;
@@ -14,6 +14,7 @@ use super::arguments::name_in_root;
 use super::history::change_history;
 use crate::tools::admin::connection::Session;
 use crate::tools::admin::connection::clients::name_of;
+use crate::tools::admin::wording::slips::LIKELY_BYTES_MIN;
 
 /// The least defaults. A small share of a large cluster would not suffice for one file.
 const INODES_MIN: i64 = 64;
@@ -51,6 +52,10 @@ fn bounded(amount: u64) -> anyhow::Result<i64> {
 }
 
 fn bytes(text: &str) -> anyhow::Result<i64> {
+    ensure!(
+        !text.trim().parse().is_ok_and(|bytes| (1..LIKELY_BYTES_MIN).contains(&bytes)),
+        "so few bytes would soon stop all writes: give a unit, like {text}M, or {text}B for bytes"
+    );
     bounded(parse_bytes(text).map_err(anyhow::Error::msg)?)
 }
 

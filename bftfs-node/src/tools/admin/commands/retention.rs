@@ -1,6 +1,6 @@
 //! `bftfs-node admin retain`, `retained`, `hold`, `close` and `erase`.
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, bail, ensure};
 use bftfs_fs::history::{HistoryChange, HistoryQuestion};
 use bftfs_fs::{Attributes, Errno, FileType, Ino, Operation, Response};
 use bftfs_node_server::history::quoted_path;
@@ -19,15 +19,39 @@ use crate::tools::text;
 
 pub(super) fn retain(session: &Session, retain: Retain) -> anyhow::Result<()> {
     let Retain { name, period: HistoryPeriod(period_secs), owner, append_only, grace } = retain;
-    change_history(
-        session,
-        &match (append_only, grace.map(|grace| grace.0)) {
-            (None, None) => HistoryChange::Retain { name, period_secs, owner },
-            (is_append_only, grace_secs) => {
-                HistoryChange::RetainWith { name, period_secs, owner, is_append_only, grace_secs }
-            }
-        },
-    )
+    let is_new = is_new(session, &name)?;
+    let change = match (append_only.or_else(|| is_new.then_some(true)), grace.map(|grace| grace.0))
+    {
+        (None, None) => HistoryChange::Retain { name, period_secs, owner },
+        // Below level 4 no directory is append-only, and the replicas know no options.
+        (Some(false), None) if session.retention()?.is_none() => {
+            HistoryChange::Retain { name, period_secs, owner }
+        }
+        (is_append_only, grace_secs) => {
+            HistoryChange::RetainWith { name, period_secs, owner, is_append_only, grace_secs }
+        }
+    };
+    change_history(session, &change)
+}
+
+fn is_new(session: &Session, name: &Bytes) -> anyhow::Result<bool> {
+    Ok(session.history()?.retained.iter().all(|it| it.name != name))
+}
+
+/// Refuses to approve a new directory that would not be append-only although nobody has said so.
+/// An earlier release asks for that, and so does a request whose directory was removed since.
+pub(super) fn check_stated(session: &Session, change: &HistoryChange) -> anyhow::Result<()> {
+    if let HistoryChange::Retain { name, .. }
+    | HistoryChange::RetainWith { name, is_append_only: None, .. } = change
+    {
+        ensure!(
+            !is_new(session, name)? || session.retention()?.is_none(),
+            "the new directory {} would not be append-only: ask for it yourself with `bftfs-node \
+             admin retain`, and have the others approve that",
+            quoted_path(name)
+        );
+    }
+    Ok(())
 }
 
 /// Warns first, so that an administrator whose request has to wait learns it too.

@@ -12,7 +12,7 @@ use super::change::request_patiently;
 use crate::tools::admin::connection::Session;
 use crate::tools::text::shown;
 
-/// An access rule. A new client may do everything except administer, unless restricted here.
+/// An access rule, or a change of one.
 #[derive(Args)]
 pub(super) struct RuleOptions {
     /// Allow reading only
@@ -51,6 +51,25 @@ impl RuleOptions {
             && self.squash.is_none()
     }
 
+    /// Refuses to admit a client unless the options say which files it sees, and as whom it acts.
+    /// `command` is the start of the line to type.
+    pub(super) fn require_reach(&self, command: &str) -> anyhow::Result<()> {
+        let options = [
+            (self.subtree.is_none(), " --subtree DIR", " --subtree /"),
+            (self.uids.is_none(), " --uids IDS", " --uids any"),
+            (self.gids.is_none(), " --gids IDS", " --gids any"),
+        ];
+        let (some, all): (String, String) =
+            options.into_iter().filter(|it| it.0).map(|(_, some, all)| (some, all)).unzip();
+        ensure!(
+            some.is_empty(),
+            "nobody was admitted: say which files the client sees, and as which users and groups \
+             it may act:\n  {command}{some}\nor, for no such limit, not even on acting as \
+             root:\n  {command}{all}"
+        );
+        Ok(())
+    }
+
     /// Whether the options describe a complete rule, without relying on defaults.
     pub(super) fn is_whole(&self) -> bool {
         (self.read_only || self.read_write)
@@ -71,16 +90,37 @@ impl FromStr for Ids {
     fn from_str(text: &str) -> Result<Self, String> {
         let range = |text: &str| {
             let (first, last) = text.split_once('-').unwrap_or((text, text));
-            match (first.parse(), last.parse()) {
-                (Ok(first), Ok(last)) if first <= last => Ok(IdRange { first, last }),
-                _ => Err(format!("\"{text}\" is not a number or a range like 2000-2999")),
+            match (parse_id(first), parse_id(last)) {
+                (Some(first), Some(last)) if first <= last => Ok(IdRange { first, last }),
+                _ => Err(format!(
+                    "\"{text}\" is not a number or a range like 2000-2999, without leading zeros"
+                )),
             }
         };
         match text {
             "any" => Ok(Self(Vec::new())),
+            _ if text.contains(',') && text.splitn(2, '-').all(may_be_one_number) => Err(format!(
+                "a comma separates ids, not thousands: write {}. For a list, write each id as a \
+                 range, like 4-4,100-100",
+                text.replace(',', "")
+            )),
             _ => text.split(',').map(range).collect::<Result<_, _>>().map(Self),
         }
     }
+}
+
+/// Whether people write a number so, like 1000 or 65,534.
+fn may_be_one_number(text: &str) -> bool {
+    let is_digits = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
+    let Some((first, rest)) = text.split_once(',') else { return parse_id(text).is_some() };
+    parse_id(first).is_some_and(|first| (1..1000).contains(&first))
+        && rest.split(',').all(|group| group.len() == 3 && is_digits(group))
+}
+
+/// The number of a user or group. Leading zeros are refused: they may be the rest of a number with
+/// a comma, or mean octal.
+pub(super) fn parse_id(text: &str) -> Option<u32> {
+    text.parse().ok().filter(|id: &u32| id.to_string() == text)
 }
 
 /// The user and group to which root is mapped, if any.
@@ -91,8 +131,8 @@ impl FromStr for Squash {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        match text.split_once(':').map(|(uid, gid)| (uid.parse(), gid.parse())) {
-            Some((Ok(uid), Ok(gid))) => Ok(Self(Some((uid, gid)))),
+        match text.split_once(':').map(|(uid, gid)| (parse_id(uid), parse_id(gid))) {
+            Some((Some(uid), Some(gid))) => Ok(Self(Some((uid, gid)))),
             None if text == "none" => Ok(Self(None)),
             _ => Err(format!("\"{text}\" is neither `none` nor like 65534:65534")),
         }
@@ -138,4 +178,22 @@ fn directory(session: &Session, path: &Path) -> anyhow::Result<Ino> {
         }
     }
     Ok(at)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_comma_between_thousands_makes_no_list() {
+        let thousands = ["1,000", "65,534", "100,000-165,535", "1000-1,999", "1,000,000"];
+        for wrong in thousands.into_iter().chain(["1,000,2,000", "5,1,000", "0100", "+1", ""]) {
+            assert!(wrong.parse::<Ids>().is_err(), "{wrong}");
+        }
+        assert!("65,534".parse::<Ids>().is_err_and(|why| why.contains("write 65534.")));
+        for list in ["0,100", "4,24", "1000,100", "4-4,100-100", "1000,2000-2999", "0,7-9"] {
+            assert_eq!(list.parse::<Ids>().map(|ids| ids.0.len()), Ok(2), "{list}");
+        }
+        assert!("1,000:1,000".parse::<Squash>().is_err() && "00:0".parse::<Squash>().is_err());
+    }
 }

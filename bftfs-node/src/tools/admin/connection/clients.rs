@@ -64,6 +64,11 @@ impl Session {
         Ok(known)
     }
 
+    /// The number of administrators.
+    pub(crate) fn administrators(&self) -> anyhow::Result<usize> {
+        Ok(self.clients()?.iter().filter(|known| is_admin(&known.client)).count())
+    }
+
     /// Finds a client by its id or name.
     pub(crate) fn find(&self, which: &str) -> anyhow::Result<KnownClient> {
         find(self.clients()?, which)

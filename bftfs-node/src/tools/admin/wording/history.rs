@@ -181,7 +181,7 @@ fn refused_retention(path: &str, errno: Errno) -> String {
         Errno::ERANGE => format!(
             "there can be {RETAINED_MAX} retained directories: use a subdirectory of one for {path}"
         ),
-        Errno::EOPNOTSUPP => TOO_EARLY.into(),
+        Errno::EOPNOTSUPP => format!("{TOO_EARLY}, or give --append-only=false and no --grace"),
         Errno::ENAMETOOLONG => format!("the name {path} is too long: choose a shorter one"),
         Errno::ENOSPC => format!("there is no room for {path}: see `bftfs-node admin capacity`"),
         _ => format!("cannot retain {path}: {errno}"),

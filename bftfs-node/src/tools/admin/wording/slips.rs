@@ -11,7 +11,7 @@ use crate::tools::admin::connection::clients::is_admin;
 use crate::tools::admin::connection::requests::Requests;
 
 /// A smaller size was probably typed without its unit.
-const LIKELY_BYTES_MIN: u64 = 1 << 20;
+pub(crate) const LIKELY_BYTES_MIN: u64 = 1 << 20;
 const NO_UNIT: &str = " (a number without a unit means bytes)";
 /// Shorter names often differ in one letter on purpose.
 const MISTYPED_BYTES_MIN: usize = 5;
@@ -25,15 +25,6 @@ pub(crate) struct Slip {
 impl Slip {
     fn new(what: String, command: &str) -> Self {
         Self { what, undo: format!("`bftfs-node admin {command}`") }
-    }
-
-    /// A certificate with these DNS names that was made for another name than that of its client.
-    pub(crate) fn of_certificate(names: &[String], name: &str) -> Option<Self> {
-        let owner =
-            names.iter().find_map(|it| it.strip_prefix("client-")?.strip_suffix(".bftfs"))?;
-        let what =
-            format!("the certificate names {owner:?}, but its key gets the access of {name:?}");
-        (owner != name).then(|| Self::new(what, &format!("set {name} --certificate RIGHT-FILE")))
     }
 
     /// The slips in a change, beside `all` requests.
@@ -85,7 +76,7 @@ fn of_capacity(new: [Option<u64>; 3], now: &Capacity, reserved: [u64; 3]) -> Vec
 }
 
 fn of_history(change: &HistoryChange, now: &History, all: &Requests) -> Vec<Slip> {
-    use HistoryChange::{Reserve, Retain, RetainWith, Schedule};
+    use HistoryChange::{Retain, RetainWith, Schedule};
     let mut directories: Vec<_> = now.retained.iter().map(|it| &it.name[..]).collect();
     let mut schedules: Vec<_> = now.schedules.iter().map(|it| it.name.as_str()).collect();
     for request in &all.waiting {
@@ -98,49 +89,19 @@ fn of_history(change: &HistoryChange, now: &History, all: &Requests) -> Vec<Slip
         }
     }
     match change {
-        Schedule { name, every_secs, keep_secs } => of_schedule(
-            name,
-            (HistoryPeriod(*every_secs), HistoryPeriod(*keep_secs)),
-            now,
-            &schedules,
-        ),
+        Schedule { name, .. } => Vec::from_iter(of_schedule(name, now, &schedules)),
         Retain { name, period_secs, .. } | RetainWith { name, period_secs, .. } => {
             Vec::from_iter(of_retention(name, HistoryPeriod(*period_secs), now, &directories))
-        }
-        Reserve { name, client, balance: Some(balance) }
-            if (1..LIKELY_BYTES_MIN).contains(&balance.bytes.unsigned_abs()) =>
-        {
-            let what = format!("writes stop after {} bytes{NO_UNIT}", balance.bytes);
-            let client = client.map(|id| format!(" --client {id}")).unwrap_or_default();
-            vec![Slip::new(what, &format!("reserve {}{client} --bytes RIGHT-SIZE", word(name)))]
         }
         _ => Vec::new(),
     }
 }
 
-fn of_schedule(
-    name: &str,
-    (every, keep): (HistoryPeriod, HistoryPeriod),
-    now: &History,
-    names: &[&str],
-) -> Vec<Slip> {
-    let old = now.schedules.iter().find(|it| it.name == name);
-    let old = old.map(|old| (HistoryPeriod(old.every_secs), HistoryPeriod(old.keep_secs)));
-    let undo = match old {
-        Some((a, b)) if (a.0, b.0) == (every.0, keep.0) => return Vec::new(),
-        Some((every, keep)) => format!("snapshot schedule {name} --every {every} --keep {keep}"),
-        None => format!("snapshot unschedule {name}"),
-    };
-    let gaps = (keep.0 < every.0).then(|| {
-        format!(
-            "--keep {keep} is shorter than --every {every}, so a snapshot may be gone before the \
-             next is taken"
-        )
-    });
-    let alike =
-        names.iter().find(|it| old.is_none() && is_mistyped(name.as_bytes(), it.as_bytes()));
-    let alike = alike.map(|other| format!("{name:?} is a new schedule beside {other:?}"));
-    gaps.into_iter().chain(alike).map(|what| Slip::new(what, &undo)).collect()
+fn of_schedule(name: &str, now: &History, names: &[&str]) -> Option<Slip> {
+    let is_new = now.schedules.iter().all(|it| it.name != name);
+    let other = names.iter().find(|it| is_new && is_mistyped(name.as_bytes(), it.as_bytes()))?;
+    let what = format!("{name:?} is a new schedule beside {other:?}");
+    Some(Slip::new(what, &format!("snapshot unschedule {name}")))
 }
 
 fn of_retention(name: &[u8], new: HistoryPeriod, now: &History, names: &[&[u8]]) -> Option<Slip> {

@@ -60,7 +60,7 @@ impl<'a> Run<'a> {
     ) -> Result<Self> {
         report.keeps_past = cluster.keeps_past()?;
         if report.keeps_past {
-            cluster.retain(RETAINED, cluster.has_cases.then_some("--append-only").as_slice())?;
+            cluster.retain(RETAINED, &[&format!("--append-only={}", cluster.has_cases)])?;
         }
         if cluster.has_cases {
             report.cases = Some(CaseWork::default());

@@ -22,7 +22,8 @@ fn a_mount_that_freezes_again_and_again_is_named_until_it_is_revoked() {
         let http = Http::serve(lab)?;
         let told = || -> Result<String> { Ok(status(lab)? + &http.metrics()?) };
         let writer = lab.mount("writer", MountMode::Strict)?;
-        let reader = Guest::admit(lab, &["--read-only"])?.mount(lab, MountMode::Relatime)?;
+        let reader = Guest::admit(lab, &["--subtree", "/", "--read-only"])?
+            .mount(lab, MountMode::Relatime)?;
         let [written, read] = [&writer, &reader].map(|mount| mount.point().join("file"));
         fs::write(&written, "text")?;
 

@@ -10,6 +10,7 @@ use bftfs_proto::level::LEVEL;
 use serde_json::{Value, json};
 
 use super::{PATIENCE, RELEASE_0_2_0, format_of, released};
+use crate::joint::ALL;
 use crate::lab::alone;
 
 const NAMES: [&str; 4] = ["east", "north", "south", "west"];
@@ -115,7 +116,7 @@ fn founders_with_0_2_0_found_and_restore_with_the_others_and_the_level_rises_lat
     }
     start(&mut all)?;
     all[0].run("bftfs-certs request carol --dir ../carol")?;
-    let add = format!("{ADMIN} add carol --certificate ../carol/client.crt");
+    let add = format!("{ADMIN} add carol --certificate ../carol/client.crt {ALL}");
     ensure!(all[0].command(&add)?.status()?.code() == Some(3), "it waits for an approval");
     all[3].run(&add)?;
 

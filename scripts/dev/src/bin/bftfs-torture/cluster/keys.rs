@@ -45,7 +45,8 @@ impl Cluster {
         for user in MOUNTS.into_iter().filter(|_| self.is_joint) {
             let folder = format!("keys/client-{user}");
             self.certs(&folder, &["request", user])?;
-            let add = ["add", user, &format!("--certificate={folder}/client.crt")];
+            let certificate = format!("--certificate={folder}/client.crt");
+            let add = ["add", user, &certificate, "--subtree=/", "--uids=any", "--gids=any"];
             self.administer(&add, &[&format!("--out={folder}/cluster.toml")])?;
         }
         Ok(())

@@ -5,7 +5,7 @@ use std::thread;
 use anyhow::{Context as _, Result, ensure};
 
 use super::{Life, eventually};
-use crate::joint::{EAST, SOUTH};
+use crate::joint::{ALL, EAST, SOUTH};
 use crate::tools::run_script;
 
 pub(super) const ALICE: &str = "alice";
@@ -63,7 +63,7 @@ impl Life<'_> {
 
     pub(super) fn admit(&self, host: &str, name: &str) -> Result<()> {
         self.bash(host, &format!("bftfs-certs request {name}; cp /etc/bftfs/client.crt ."))?;
-        let add = format!("add {name} --certificate client.crt --out {name}.toml");
+        let add = format!("add {name} --certificate client.crt {ALL} --out {name}.toml");
         self.hosts.agree(EAST, SOUTH, &add)?;
         self.bash(host, &format!("cp {name}.toml /etc/bftfs/cluster.toml; mkdir $mount"))
     }
