@@ -4,11 +4,11 @@ use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bftfs_net::cluster_file::is_client_name;
-use bftfs_net::identity::{Certificate, IdentityError};
+use bftfs_net::identity::{Certificate, parse_key};
 use bftfs_proto::auth::{PublicKey, Signer};
 use bftfs_proto::types::{ClientId, ReplicaId};
 use ed25519_dalek::pkcs8::spki::der::pem::LineEnding;
-use ed25519_dalek::pkcs8::{DecodePrivateKey as _, EncodePrivateKey as _, KeypairBytes};
+use ed25519_dalek::pkcs8::{EncodePrivateKey as _, KeypairBytes};
 use ed25519_dalek::{Signer as _, SigningKey};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
@@ -22,7 +22,7 @@ pub(crate) const CA_CERTIFICATE: &str = "ca.crt";
 /// The CA's private key, in the cluster's directory.
 const CA_KEY: &str = "ca.key";
 /// The last line of each certificate in a file.
-const PEM_END: &str = "-----END CERTIFICATE-----\n";
+const PEM_END: &str = "-----END CERTIFICATE-----";
 /// Days for which a CA is valid: longer than any certificate that it signs.
 const CA_DAYS: u32 = DAYS_MAX;
 /// Certificates are valid from some time before their creation, because clocks differ.
@@ -134,8 +134,7 @@ impl Key {
 
     /// Reads a private key.
     pub(crate) fn load(path: &Path) -> Result<Self, CertsError> {
-        let key = SigningKey::from_pkcs8_pem(&files::read(path)?);
-        Self::of(key.map_err(|_| IdentityError::BadKey { path: path.into() })?.to_bytes())
+        Self::of(parse_key(&files::read(path)?, path)?.1)
     }
 
     fn of(seed: [u8; 32]) -> Result<Self, CertsError> {
@@ -239,7 +238,7 @@ impl Authority {
         let path = dir.join(CA_CERTIFICATE);
         let text = files::read(&path)?;
         let end = text.find(PEM_END).map_or(text.len(), |at| at + PEM_END.len());
-        files::replace(&path, &text[..end], files::PUBLIC)
+        files::replace(&path, &format!("{}\n", &text[..end]), files::PUBLIC)
     }
 
     /// Returns a new CA, its certificate and its key.
@@ -262,9 +261,7 @@ impl Authority {
     /// If its certificate or key cannot be read.
     pub fn load(dir: &Path, cluster: &str) -> Result<Self, CertsError> {
         let certificate = files::read(&dir.join(CA_CERTIFICATE))?;
-        let key = files::read(&dir.join(CA_KEY))?;
-        let issuer = KeyPair::from_pkcs8_pem_and_sign_algo(&key, &PKCS_ED25519)
-            .and_then(|pair| Issuer::from_ca_cert_pem(&certificate, pair));
+        let issuer = Issuer::from_ca_cert_pem(&certificate, Key::load(&dir.join(CA_KEY))?.pair);
         let of = format!("the CA of {cluster}");
         Ok(Self { issuer: issuer.map_err(|error| CertsError::Certificate { of, error })? })
     }

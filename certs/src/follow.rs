@@ -69,8 +69,8 @@ fn check(old: &ClusterFile, new: &ClusterFile, told: Option<&str>) -> Result<(),
     if joint::is_waiting(new) {
         return Err(joint::WAITS);
     }
-    let digits = |text: &str| text.replace([' ', '-'], "").to_ascii_lowercase();
-    match (new.is_joint(), told) {
+    let own = || joint::fingerprint_digits(&joint::fingerprint(new));
+    match (new.is_joint(), told.map(joint::fingerprint_digits)) {
         (false, None) if old.name != new.name => {
             Err("is of a cluster with another name: ask the owner of this one for its file")
         }
@@ -78,7 +78,9 @@ fn check(old: &ClusterFile, new: &ClusterFile, told: Option<&str>) -> Result<(),
         (false, Some(_)) => Err("is of one owner, and has no fingerprint: leave that out"),
         (true, None) => Err("is of a joint cluster: also give its fingerprint, as organisations \
                              other than its sender tell it"),
-        (true, Some(told)) if digits(told) == digits(&joint::fingerprint(new)) => Ok(()),
+        (true, Some(None)) => Err("was not checked, because the fingerprint that you gave is not \
+                                   40 hexadecimal digits: give all eight groups, and nothing else"),
+        (true, Some(told)) if told == own() => Ok(()),
         (true, Some(_)) => Err("has another fingerprint: check the digits, or get the file from \
                                 another organisation"),
     }

@@ -44,6 +44,14 @@ pub fn fingerprint(file: &ClusterFile) -> String {
     groups.join(" ")
 }
 
+/// The digits of a fingerprint as people type or paste it. `None` if it is not a whole one.
+pub(crate) fn fingerprint_digits(typed: &str) -> Option<String> {
+    let text = typed.replace(|c: char| c.is_whitespace() || c == '-', "").to_ascii_lowercase();
+    let digits = text.strip_prefix("fingerprint").unwrap_or(&text);
+    let is_hex = digits.bytes().all(|digit| digit.is_ascii_hexdigit());
+    (is_hex && digits.len() == FINGERPRINT_DIGITS).then(|| digits.to_owned())
+}
+
 /// Covers the whole file but for host names, and for the clients that are no founders. Replicas
 /// ignore those.
 fn digest(file: &ClusterFile) -> Digest {

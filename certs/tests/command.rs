@@ -2,6 +2,8 @@
 
 #[path = "command/joint.rs"]
 mod joint;
+#[path = "command/saved.rs"]
+mod saved;
 
 use std::path::Path;
 use std::process::{Command, Output, Stdio};

@@ -6,11 +6,12 @@
 //! it outlives it.
 
 use std::ffi::OsString;
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
+use bftfs_net::input::read_text;
 use bftfs_store::Owner;
 use rustix::fs::{Mode, OFlags, fchmod, open};
 use tracing::warn;
@@ -31,7 +32,7 @@ fn line(owner: &Owner) -> String {
 /// Returns an error if this replica has started here before under the same cluster id.
 pub(crate) fn check(data: &Path, owner: &Owner) -> anyhow::Result<()> {
     let path = list(data);
-    let text = match fs::read_to_string(&path) {
+    let text = match File::open(&path).and_then(read_text) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         read => read.with_context(|| format!("cannot read {}", path.display()))?,
     };

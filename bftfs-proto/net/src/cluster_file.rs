@@ -32,9 +32,6 @@ pub use problem::Problem;
 
 /// The version of the file format that this program reads and writes.
 pub const VERSION: u32 = 1;
-/// Maximum size of a cluster file. Far more than any needs; a wrong file is refused before it is
-/// read.
-const FILE_BYTES_MAX: u64 = 4 << 20;
 /// Maximum length of a client's name: with a prefix, it is one label of a DNS name (RFC 1035
 /// section 2.3.4).
 const NAME_BYTES_MAX: usize = 50;
@@ -398,17 +395,7 @@ impl ClusterFile {
 }
 
 fn read(path: &Path) -> io::Result<String> {
-    let bytes = read_text(&std::fs::File::open(path)?, FILE_BYTES_MAX + 1)?;
-    if bytes.len() as u64 > FILE_BYTES_MAX {
-        let message = format!("it has more than {FILE_BYTES_MAX} bytes, which no such file has");
-        return Err(io::Error::new(io::ErrorKind::FileTooLarge, message));
-    }
-    String::from_utf8(bytes).map_err(|error| {
-        let valid = &error.as_bytes()[..error.utf8_error().valid_up_to()];
-        let line = valid.split(|byte| *byte == b'\n').count();
-        let message = format!("line {line} is not in UTF-8: save the file as UTF-8");
-        io::Error::new(io::ErrorKind::InvalidData, message)
-    })
+    read_text(std::fs::File::open(path)?)
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde calls it")]
@@ -456,13 +443,7 @@ pub fn is_client_name(name: &str) -> bool {
 }
 
 fn parse_hex(text: &str) -> Option<[u8; 32]> {
-    let digits: Vec<u8> = text
-        .chars()
-        .map(|c| c.to_digit(16).and_then(|d| u8::try_from(d).ok()))
-        .collect::<Option<_>>()?;
-    let (pairs, []) = digits.as_chunks::<2>() else { return None };
-    let bytes: Vec<u8> = pairs.iter().map(|[high, low]| high << 4 | low).collect();
-    bytes.try_into().ok()
+    hex::FromHex::from_hex(text).ok()
 }
 
 #[cfg(test)]

@@ -29,8 +29,6 @@ use crate::cluster_file::{ClusterFile, unreadable};
 use crate::input::read_text;
 use crate::reread::Reread;
 
-/// Maximum size of a certificate or key file. Far more than any needs.
-const FILE_BYTES_MAX: u64 = 64 << 10;
 /// The bytes before the 32 bytes of an Ed25519 key in a certificate (RFC 8410 section 4).
 const ED25519_SPKI_PREFIX: [u8; 12] =
     [0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00];
@@ -463,11 +461,11 @@ impl Identity {
 /// Reads all certificates in a PEM file.
 pub(crate) fn load_chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, IdentityError> {
     let read = |error| IdentityError::Read { path: path.into(), error };
-    let text = read_text(&File::open(path).map_err(read)?, FILE_BYTES_MAX).map_err(read)?;
-    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&text).collect();
+    let text = File::open(path).and_then(read_text).map_err(read)?;
+    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
     match chain {
         Ok(chain) if !chain.is_empty() => Ok(chain),
-        _ if PrivateKeyDer::from_pem_slice(&text).is_ok() => {
+        _ if PrivateKeyDer::from_pem_slice(text.as_bytes()).is_ok() => {
             Err(IdentityError::Private { path: path.into() })
         }
         _ => Err(IdentityError::NoCertificate { path: path.into() }),
@@ -487,8 +485,18 @@ fn load_key(path: &Path) -> Result<(PrivatePkcs8KeyDer<'static>, [u8; 32]), Iden
     if mode & LAX_MODE & !allowed != 0 {
         return Err(IdentityError::Mode { path: path.into(), mode });
     }
-    let text = read_text(&file, FILE_BYTES_MAX).map_err(read)?;
-    let der = PrivatePkcs8KeyDer::from_pem_slice(&text).ok();
+    parse_key(&read_text(file).map_err(read)?, path)
+}
+
+/// Parses the text of the private key at `path`. Returns its DER form and its seed.
+///
+/// # Errors
+/// If it has no Ed25519 key in PKCS#8 PEM form. No error quotes the text.
+pub fn parse_key(
+    text: &str,
+    path: &Path,
+) -> Result<(PrivatePkcs8KeyDer<'static>, [u8; 32]), IdentityError> {
+    let der = PrivatePkcs8KeyDer::from_pem_slice(text.as_bytes()).ok();
     let key = der.and_then(|der| {
         let key = SigningKey::from_pkcs8_der(der.secret_pkcs8_der()).ok()?;
         Some((der, key.to_bytes()))

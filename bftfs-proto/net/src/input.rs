@@ -3,16 +3,15 @@
 
 mod time;
 
-use std::fs::File;
-use std::io::{self, Read as _};
+use std::io::{self, Read};
 use std::time::Duration;
 
 use bytesize::ByteSize;
 
 pub use time::{BadTime, PERIOD_YEAR_DAYS, TimeKind};
 
-/// The byte order mark with which editors on Windows begin a file in UTF-8.
-const UTF8_MARK: &[u8] = b"\xef\xbb\xbf";
+/// The largest text file that is read. A cluster file with all its clients is smaller.
+const TEXT_BYTES_MAX: u64 = 4 << 20;
 /// The longest text of a file that a message repeats in one line, in characters.
 const QUOTED_MAX: usize = 200;
 /// What may stand before "byte", and its unit.
@@ -98,20 +97,26 @@ pub(crate) fn quoted(message: &str) -> String {
     message.trim_end().lines().map(short).collect::<Vec<_>>().join("\n")
 }
 
-/// Reads at most `most` bytes of a text file, without a byte order mark.
-pub(crate) fn read_text(file: &File, most: u64) -> io::Result<Vec<u8>> {
+/// Reads a text file in UTF-8, or in the UTF-16 that its byte order mark names. The text has no
+/// such mark, and its lines end with LF.
+///
+/// # Errors
+/// If it cannot be read, has more than 4 MiB, or is no such text. No error quotes the file.
+pub fn read_text(file: impl Read) -> io::Result<String> {
     let mut bytes = Vec::new();
-    file.take(most).read_to_end(&mut bytes)?;
-    // Without a mark, one of the two bytes of the first letter is zero.
-    let is_wide = bytes.first_chunk().is_some_and(|[a, b]| (*a == 0) != (*b == 0));
-    if is_wide || bytes.starts_with(b"\xff\xfe") || bytes.starts_with(b"\xfe\xff") {
-        let why = "it was saved as UTF-16 (\"Unicode\"): save it as UTF-8";
+    file.take(TEXT_BYTES_MAX + 1).read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > TEXT_BYTES_MAX {
+        let why = format!("it has more than {TEXT_BYTES_MAX} bytes, which no such file has");
+        return Err(io::Error::new(io::ErrorKind::FileTooLarge, why));
+    }
+    let (text, _, is_malformed) = encoding_rs::UTF_8.decode(&bytes);
+    let is_wrong = |c| c == '\0' || is_malformed && c == char::REPLACEMENT_CHARACTER;
+    if let Some(at) = text.find(is_wrong) {
+        let line = text[..at].split('\n').count();
+        let why = format!("line {line} is not in UTF-8: save the file as UTF-8");
         return Err(io::Error::new(io::ErrorKind::InvalidData, why));
     }
-    if bytes.starts_with(UTF8_MARK) {
-        bytes.drain(..UTF8_MARK.len());
-    }
-    Ok(bytes)
+    Ok(text.replace("\r\n", "\n"))
 }
 
 #[cfg(test)]

@@ -12,6 +12,8 @@ use rustix::fs::{CWD, Mode, OFlags, readlinkat, renameat};
 use rustix::io::Errno;
 use rustix::process::geteuid;
 
+use crate::input::read_text;
+
 /// `MAXSYMLINKS` of Linux.
 const LINKS_MAX: usize = 40;
 
@@ -56,7 +58,7 @@ pub fn read(path: &Path) -> io::Result<String> {
     if file.metadata()?.uid() != owner {
         return Err(io::Error::other("it was replaced meanwhile: try again"));
     }
-    io::read_to_string(file)
+    read_text(file)
 }
 
 /// Moves `name` from `from` into the directory `to`.

@@ -3,24 +3,22 @@
 //! The key of the founder's replica signs it. So a founder who finds that key in the cluster file
 //! knows that the name, the address and the administrator beside it are its own, too.
 
-use std::fmt::Write as _;
 use std::fs::File;
-use std::io::Read as _;
 use std::net::SocketAddr;
 use std::path::Path;
 
 use bftfs_net::cluster_file::is_client_name;
 use bftfs_net::hosts::Host;
+use bftfs_net::input::read_text;
 use bftfs_proto::auth::PublicKey;
 use ed25519_dalek::{Signature, VerifyingKey};
+use hex::FromHex;
 use serde::Deserialize;
 
 use crate::{CertsError, Key};
 
 /// The version of the format.
 const VERSION: u32 = 1;
-/// Bytes of a file that are read. Far more than any has.
-const FILE_BYTES_MAX: u64 = 16 << 10;
 
 /// What a member file says.
 pub(crate) struct Founder {
@@ -49,7 +47,7 @@ impl Founder {
     fn statement(&self) -> String {
         let Self { name, address, host, replica, administrator } = self;
         let host = host.as_ref().map_or_else(String::new, |host| format!("host = \"{host}\"\n"));
-        let (replica, administrator) = (hex(&replica.0), hex(&administrator.0));
+        let (replica, administrator) = (hex::encode(replica.0), hex::encode(administrator.0));
         format!(
             "bftfs_member = {VERSION}\nname = \"{name}\"\naddress = \"{address}\"\n{host}\
              replica = \"{replica}\"\nadministrator = \"{administrator}\"\n"
@@ -59,19 +57,17 @@ impl Founder {
     /// The text of the file.
     pub(crate) fn signed_with(&self, replica: &Key) -> String {
         let statement = self.statement();
-        format!("{statement}signature = \"{}\"\n", hex(&replica.sign(&statement)))
+        format!("{statement}signature = \"{}\"\n", hex::encode(replica.sign(&statement)))
     }
 
     pub(crate) fn load(path: &Path) -> Result<Self, CertsError> {
-        let mut bytes = Vec::new();
-        let read = File::open(path).and_then(|it| it.take(FILE_BYTES_MAX).read_to_end(&mut bytes));
-        read.map_err(|error| CertsError::Io { doing: "read", path: path.into(), error })?;
-        Self::parse(&bytes).map_err(|why| CertsError::unusable(path, why))
+        let text = File::open(path).and_then(read_text);
+        let text = text.map_err(|error| CertsError::Io { doing: "read", path: path.into(), error });
+        Self::parse(&text?).map_err(|why| CertsError::unusable(path, why))
     }
 
     /// An error quotes nothing: the file may be a secret.
-    fn parse(bytes: &[u8]) -> Result<Self, &'static str> {
-        let text = str::from_utf8(bytes).map_err(|_| "is no text in UTF-8: save it as that")?;
+    fn parse(text: &str) -> Result<Self, &'static str> {
         if text.contains("PRIVATE KEY") {
             return Err("has a private key. If that has left the machine that made it, its owner \
                         begins again; only the file NAME.member is for others");
@@ -80,8 +76,7 @@ impl Founder {
             return Err("is no member file: `bftfs-certs member` makes one, called NAME.member");
         }
         let damaged = "is cut short or was changed: ask its owner for it again";
-        let schema: Schema =
-            toml::from_str(text.trim_start_matches('\u{feff}')).map_err(|_| damaged)?;
+        let schema: Schema = toml::from_str(text).map_err(|_| damaged)?;
         if schema.bftfs_member != VERSION {
             return Err("was made by a later version of this program");
         }
@@ -93,10 +88,10 @@ impl Founder {
             name: schema.name,
             address: schema.address,
             host: schema.host,
-            replica: PublicKey(unhex(&schema.replica)?),
-            administrator: PublicKey(unhex(&schema.administrator)?),
+            replica: PublicKey(FromHex::from_hex(&schema.replica).ok()?),
+            administrator: PublicKey(FromHex::from_hex(&schema.administrator).ok()?),
         };
-        let signature = Signature::from_bytes(&unhex(&schema.signature)?);
+        let signature = Signature::from_bytes(&FromHex::from_hex(&schema.signature).ok()?);
         let key = VerifyingKey::from_bytes(&founder.replica.0).ok()?;
         key.verify_strict(founder.statement().as_bytes(), &signature).ok()?;
         is_client_name(&founder.name).then_some(founder)
@@ -112,16 +107,4 @@ impl Founder {
         ];
         shared.into_iter().find_map(|(what, is_shared)| is_shared.then_some(what))
     }
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::new(), |mut text, byte| {
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
-}
-
-fn unhex<const BYTES: usize>(text: &str) -> Option<[u8; BYTES]> {
-    let byte = |at| u8::from_str_radix(text.get(at..at + 2)?, 16).ok();
-    (0..text.len()).step_by(2).map(byte).collect::<Option<Vec<_>>>()?.try_into().ok()
 }

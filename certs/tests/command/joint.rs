@@ -146,7 +146,6 @@ fn a_member_file_loads_as_editors_save_it_or_is_refused_with_the_cause() {
     let secret = key.lines().nth(1).unwrap();
     let administrator = |text: &str| text.lines().nth(4).unwrap().to_owned();
     let south = fs::read_to_string(all.file("south")).unwrap();
-    let utf16 = "\u{feff}".encode_utf16().chain(west.encode_utf16()).flat_map(u16::to_le_bytes);
     let cases: [(Vec<u8>, &str); 9] = [
         (Vec::new(), "is no member file"),
         (west[..west.len() - 9].into(), "is cut short or was changed"),
@@ -156,7 +155,7 @@ fn a_member_file_loads_as_editors_save_it_or_is_refused_with_the_cause() {
         (south.clone().into(), "has the same name as"),
         (key.clone().into(), "has a private key"),
         (fs::read(all.dir("west").join("client.crt")).unwrap(), "is no member file"),
-        (utf16.collect(), "is no text in UTF-8"),
+        ([b"# M\xfcller\n", west.as_bytes()].concat(), "line 1 is not in UTF-8"),
     ];
     for (bytes, words) in cases {
         let said = refused(&east, &found(&all.with_last(bytes)), words);
@@ -236,6 +235,40 @@ fn each_machine_renews_and_replaces_its_own() {
     let [north, south] = ["north", "south"].map(|name| done(&all.dir(name), &["new-id"]));
     assert_eq!(fingerprint(&north), fingerprint(&south));
     assert!(all.cluster("north").id != before.id && all.cluster("north").is_joint());
+}
+
+#[test]
+fn a_member_renews_with_a_key_that_its_replica_takes() {
+    let all = Founders::founded();
+    let path = all.dir("east").join("replica.key");
+    let key = fs::read_to_string(&path).unwrap();
+    for form in crate::saved::FORMS {
+        fs::write(&path, form(&key)).unwrap();
+        done(&all.dir("east"), &["renew"]);
+        assert!(all.identity("east", "replica").replica(&all.cluster("east")).is_ok());
+    }
+}
+
+#[test]
+fn a_fingerprint_counts_as_it_is_pasted_and_a_part_of_it_is_no_forgery() {
+    let all = Founders::founded();
+    let (east, restored) = (all.dir("east"), all.dir("north").join("cluster.toml"));
+    done(&all.dir("north"), &["new-id"]);
+    let digits = bftfs_certs::joint::fingerprint(&all.cluster("north"));
+    let follow = ["follow", restored.to_str().unwrap(), "--fingerprint"];
+    for (typed, why) in [
+        (&digits[..11], "not 40 hexadecimal digits"),
+        (&format!("{digits}0"), "not 40 hexadecimal digits"),
+        (&format!("O{}", &digits[1..]), "not 40 hexadecimal digits"),
+        (&"0".repeat(40), "has another fingerprint"),
+    ] {
+        refused(&east, &[&follow[..], &[typed]].concat(), why);
+    }
+    let spaced = ["-", "\r\n", "\u{a0}"].map(|space| digits.replace(' ', space));
+    for typed in spaced.into_iter().chain([format!("Fingerprint {}\r", digits.to_uppercase())]) {
+        done(&east, &[&follow[..], &[&typed]].concat());
+    }
+    assert_eq!(all.cluster("east").id, all.cluster("north").id);
 }
 
 #[test]

@@ -3,12 +3,13 @@
 //! That library's own client takes proxies and authorities from the environment, follows
 //! redirects, and reads answers of any length. This one does none of that.
 
-use std::fs;
+use std::fs::File;
 use std::path::Path;
 use std::pin::Pin;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use bftfs_net::input::read_text;
 use http_body_util::BodyExt as _;
 use object_store::ClientOptions;
 use object_store::client::{
@@ -122,9 +123,9 @@ fn authorities(server: &Server) -> anyhow::Result<Vec<Certificate>> {
     let system = || SYSTEM_AUTHORITIES.iter().map(Path::new).find(|path| path.exists());
     let path = server.ca.as_deref().or_else(system);
     let path = path.context("no authority is trusted: install ca-certificates, or set `ca`")?;
-    let pem = fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
-    let pem = pem.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&pem);
-    let found = Certificate::from_pem_bundle(pem).unwrap_or_default();
+    let pem = File::open(path).and_then(read_text);
+    let pem = pem.with_context(|| format!("cannot read {}", path.display()))?;
+    let found = Certificate::from_pem_bundle(pem.as_bytes()).unwrap_or_default();
     ensure!(!found.is_empty(), "{} has no certificate: set `ca` to a PEM file", path.display());
     Ok(found)
 }

@@ -2,18 +2,17 @@
 
 use std::fmt;
 use std::fs::File;
-use std::io::{self, Read as _};
+use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{self, Component, Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
-use bftfs_net::input::{TimeKind, parse_bytes};
+use bftfs_net::input::{TimeKind, parse_bytes, read_text};
 use reqwest::Url;
 use rustix::process::geteuid;
 use toml::{Table, Value};
 
-const FILE_BYTES_MAX: u64 = 64 << 10;
 /// Some servers acknowledge an object before they sync it.
 const SERVER_SETTLE: Duration = Duration::from_mins(10);
 const SETTLE_MAX: Duration = Duration::from_hours(7 * 24);
@@ -119,13 +118,8 @@ impl ColdSettings {
         if path.is_dir() {
             return Ok(Self::defaults(directory(path)?));
         }
-        let mut bytes = Vec::new();
-        File::open(&path)
-            .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
-            .map_err(|error| unreadable(&error))?;
-        ensure!(bytes.len() as u64 <= FILE_BYTES_MAX, "it is too long for a file of settings");
-        let text = str::from_utf8(&bytes).ok().context("save it as UTF-8")?;
-        let mut settings = Self::parse(text, path.parent().unwrap_or(&path))?;
+        let text = File::open(&path).and_then(read_text).map_err(|error| unreadable(&error))?;
+        let mut settings = Self::parse(&text, path.parent().unwrap_or(&path))?;
         if let Place::S3(server) = &mut settings.place {
             server.file = Some(path.clone());
         }
@@ -148,7 +142,6 @@ impl ColdSettings {
     }
 
     pub(super) fn parse(text: &str, base: &Path) -> Result<Self> {
-        let text = text.trim_start_matches('\u{feff}');
         let table: Table = text.parse().map_err(|error: toml::de::Error| {
             let before = text.bytes().take(error.span().map_or(0, |span| span.start));
             let line = 1 + before.filter(|&byte| byte == b'\n').count();

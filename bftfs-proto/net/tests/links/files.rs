@@ -30,14 +30,12 @@ fn files_from_windows_load() {
 }
 
 #[test]
-fn utf_16_is_named() {
-    for mark in ["\u{feff}", ""] {
-        for bytes in [u16::to_le_bytes, u16::to_be_bytes] {
-            let save =
-                |text: &str| format!("{mark}{text}").encode_utf16().flat_map(bytes).collect();
-            for loaded in load_after(save) {
-                assert!(loaded.unwrap_err().contains("saved as UTF-16"));
-            }
+fn utf_16_loads_with_its_mark_and_is_refused_without() {
+    for bytes in [u16::to_le_bytes, u16::to_be_bytes] {
+        let save = |text: &str| text.encode_utf16().flat_map(bytes).collect();
+        assert_eq!(load_after(|text| save(&format!("\u{feff}{text}"))), [Ok(()), Ok(()), Ok(())]);
+        for loaded in load_after(save) {
+            assert!(loaded.unwrap_err().contains("line 1 is not in UTF-8"));
         }
     }
 }
