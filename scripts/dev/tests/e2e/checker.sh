@@ -42,7 +42,7 @@ for option in '' --present; do
         after "echo >>receipt/$list" 1 "a list was changed: '$list'"
     done
     after 'sed -i 3s/2/1/ receipt/statement' 1 '0 of 2' 'it signs another statement'
-    after 'echo 00 >id' 1 'another format or cluster'
+    after 'printf %064d 0 >id' 1 'another format or cluster'
 done
 
 option=--present
@@ -71,6 +71,20 @@ after 'sed -i "s/$/\r/; 1s/^/\xef\xbb\xbf\r\n/" signers receipt/*.sig' 0 "$whole
 after 'truncate -s -1 signers' 0 "$whole"
 after needed=3 1 '2 of 3'
 after needed=0 2 usage
+after 'sed -i "s/.*/\U&\r/" id' 0 "$whole"
+for edit in 's/.*/"&"/' 's/.$//' 's/.$/o/'; do
+    after "sed -i '$edit' id" 2 'CLUSTER-ID is not 64 hexadecimal digits'
+done
+
+# respells: sha256sum prints names as that of uutils does, without bytes that are not UTF-8.
+respells() {
+    mkdir bin
+    printf '#!/bin/bash\n%q "$@" | tr "\\200-\\377" "?"\n' "$(command -v sha256sum)" >bin/sha256sum
+    chmod +x bin/sha256sum
+    PATH=$PWD/bin:$PATH
+}
+after respells 0 "$whole"
+after 'respells; echo First >copy/log' 1 '0 missing, 0 extra, 1 changed'
 after option=--all 2 usage
 after end=/log 2 'COPY-DIR is not a directory'
 

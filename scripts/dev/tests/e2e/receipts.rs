@@ -50,7 +50,7 @@ fn a_receipt_has_the_bytes_of_the_kept_one_and_is_whole_or_absent() {
         fixture; admin retain audit --for 1d; cp -r copy 'm/audit/case 17'
         mkdir m/other; truncate -s 4E m/other/huge; seq 400000 >m/long; ln -s audit m/link
         admin snapshot take s; echo later >>'m/audit/case 17/log'
-        admin receipt s '/audit//case 17/' --out r
+        (umask 0; admin receipt s '/audit//case 17/' --out r); [[ $(stat -c %a r) == 750 ]]
         cmp {r,receipt}/entries; cmp {r,receipt}/SHA256SUMS
         shape() { sed 2,3y/123456789abcdef/000000000000000/\;7d $1/statement; }
         cmp <(shape r) <(shape receipt)
@@ -132,7 +132,7 @@ fn a_receipt_that_ran_out_of_room_for_its_names_is_finished_later() {
 fn each_name_gets_a_receipt_whatever_the_others_are() {
     on_a_mount(
         r#"
-        admin retain kept --for 7y --append-only
+        umask 022; admin retain kept --for 7y --append-only
         ssh-keygen -q -t ed25519 -N '' -f key; echo "east $(<key.pub)" >signers
         odd=($'a\n\xff"' $(printf %0255d 0) statement names done .changed .unfinished-receipt-a)
         for name in "${odd[@]}"; do mkdir -p "m/t/$name"; echo 1 >"m/t/$name/statement"; done
@@ -146,14 +146,18 @@ fn each_name_gets_a_receipt_whatever_the_others_are() {
             diff -r {r,$out}/$day
             [[ $(ls -A $out | xargs) == ".changed $day" && ! -e $out/$day/huge ]]
             fails 'another path' each kept --latest 2 --out $out
-            # It is tried while its snapshot is among the latest, and then once more.
-            fails ./huge each t --latest 1 --out $out; [[ $said != *'signed by'* ]]
-            [[ $out != r || $(time_of /t) == 0 ]]
-            each t --latest 1 --out $out
+            # It is tried for as long as it has no receipt.
+            for _ in 1 2; do
+                fails ./huge each t --latest 1 --out $out; [[ $said != *'signed by'* ]]
+            done
+            [[ $(time_of /t) == 0 && -z $(find $out -type d -perm /o=rwx) ]]
         done
         for name in "${odd[@]}"; do grep -F ./statement "m/kept/r/$day/$name/entries"; done
         bftfs-check-receipt signers 1 $id "r/$day/$odd" "m/t/$odd"
         mkdir copy; cp -a m/t/link copy; bftfs-check-receipt signers 1 $id r/$day/link copy
+        rm m/t/huge; sync m/t; admin snapshot schedule now --every 1y --keep 2y
+        until admin snapshot list | grep now-; do sleep 0.1; done
+        admin receipt now t --latest 1 --each --sign key --signer east --metrics m.prom --out now
         last=$(time_of /t); ((last > 0)); [[ $(time_of /kept) == 0 ]]
         fails 'needs a directory' each t/file --latest 1 --out file
 
@@ -163,7 +167,7 @@ fn each_name_gets_a_receipt_whatever_the_others_are() {
         fails ./huge each t --latest 1 --out again; diff -r {r,again}/$day
 
         # An archive gets its first receipts from a named snapshot.
-        rm m/t/huge; sync m/t; admin snapshot take first
+        admin snapshot take first
         admin receipt first t --each --out old; cmp old/first/file/entries r/$day/file/entries
         fails ./huge each t --latest 1 --out old; [[ -z $(ls -A old/$day) ]]
         admin receipt day t/names --latest 1 --out whole --sign key --signer east
@@ -212,6 +216,24 @@ fn no_name_is_taken_to_have_a_receipt_that_it_lacks() {
 }
 
 #[test]
+fn the_job_fails_until_a_refused_name_has_its_receipt() {
+    on_a_mount(
+        r#"
+        mkdir -p m/t/{big,quiet}; truncate -s 1M m/t/big/file; sync m/t
+        admin snapshot schedule day --every 1y --keep 2y
+        until day=$(admin snapshot list | grep -o 'day-[^ ]*Z'); do sleep 0.1; done
+        each() { admin receipt day t --each --latest 1 --out $1 --max-bytes $2; }
+        for _ in 1 2; do fails 'raise --max-bytes' each r 1K; done
+        each r 1M; ls r/$day/big/statement
+        # It has not changed since a snapshot whose receipts are done.
+        admin snapshot take first
+        fails 'raise --max-bytes' admin receipt first t --each --out old --max-bytes 1K
+        fails $day/big each old 1K; [[ -z $(ls old/$day) ]]
+        "#,
+    );
+}
+
+#[test]
 fn a_diff_lists_what_was_added_removed_and_changed() {
     on_a_mount(
         r#"
@@ -237,7 +259,7 @@ fn a_diff_lists_what_was_added_removed_and_changed() {
 
 mod long {
     #[test]
-    fn a_snapshot_without_a_list_loses_no_change_and_a_brief_schedule_gives_up() {
+    fn a_snapshot_without_a_list_loses_no_change_and_a_refused_name_stays_owed() {
         super::on_a_mount(
             r#"
             mkdir -p m/{gap,big}/x; echo 1 >m/gap/x/f; truncate -s 4E m/big/x/huge; sync m
@@ -250,11 +272,13 @@ mod long {
             each() { admin receipt day $1 --each --latest 3 --out $1; }
             next_day; each gap; fails ./huge each big
             bounded() { admin receipt day gap --each --latest 1 --out bounded --max-bytes $1; }
-            fails 'raise --max-bytes' bounded 1; bounded 1; bounded 1K; ls bounded/$day/x/statement
+            fails 'raise --max-bytes' bounded 1; bounded 1K; ls bounded/$day/x/statement
             echo 2 >>m/gap/x/f; sync m
             next_day; mkdir -p gap/.changed/$day/in-the-way; fails $day each gap
-            fails ./huge each big; each big
+            for _ in 1 2; do fails $day/x each big; done
+            rm m/big/x/huge; sync m
             next_day; fails ${days[1]} each gap; ls gap/$day/x/statement
+            each big; ls big/$day/x/statement
             "#,
         );
     }

@@ -5,10 +5,10 @@ mod format;
 mod reading;
 
 use std::env::temp_dir;
-use std::fs::{self, File, Permissions};
+use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::{self, BufReader, Read as _, Write as _};
 use std::os::fd::AsRawFd as _;
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::UNIX_EPOCH;
@@ -31,6 +31,8 @@ use format::{Lists, NAMESPACE, STATEMENT};
 /// What a schedule appends to its name.
 const SCHEDULED_SUFFIX: &str = "-2027-01-31T1200Z";
 const SIGNER_BYTES_MAX: usize = 64;
+/// The mode of new directories: receipts show the names of files.
+const MODE: u32 = 0o750;
 
 #[derive(Args)]
 pub(super) struct Receipt {
@@ -231,7 +233,7 @@ fn publish<T>(
     let whole = std::path::absolute(out).with_context(cannot_write)?;
     let parent = whole.parent().with_context(cannot_write)?;
     if above.is_some() {
-        fs::create_dir_all(parent).with_context(cannot_write)?;
+        DirBuilder::new().recursive(true).mode(MODE).create(parent).with_context(cannot_write)?;
     }
     // There, a draft may be impossible to rename or remove.
     let is_retained = getxattr(parent, RETENTION_XATTR, &mut [0_u8; 0]).is_ok();
@@ -242,7 +244,7 @@ fn publish<T>(
     let exists = || format!("{} exists: give --out a new directory", shown_path(out));
     ensure!(out.symlink_metadata().is_err() || is_unfinished(), exists());
     let beside = above.unwrap_or(parent);
-    let (beside, mode) = if is_retained { (&*temp_dir(), 0o700) } else { (beside, 0o777) };
+    let (beside, mode) = if is_retained { (&*temp_dir(), 0o700) } else { (beside, MODE) };
     let mut draft = tempfile::Builder::new()
         .prefix(".unfinished-receipt-")
         .permissions(Permissions::from_mode(mode))
@@ -295,7 +297,7 @@ fn copy(draft: &Path, parent: &Path, out: &Path, resumes: bool) -> io::Result<()
     }
     files.sort_by_key(|(name, _)| name == STATEMENT);
     if !resumes {
-        fs::create_dir(out)?;
+        DirBuilder::new().mode(MODE).create(out)?;
     }
     files.iter().try_for_each(|(name, file)| {
         let unnamed = format!("/proc/self/fd/{}", file.as_raw_fd());

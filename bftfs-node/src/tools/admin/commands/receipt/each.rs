@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::{fs, io};
 
 use anyhow::{Context as _, ensure};
@@ -38,13 +38,10 @@ impl Each<'_> {
         self.receipt.out.join(kind).join(&snapshot.name)
     }
 
-    /// The mark of a list whose refused names were given up. Another bound tries them again.
-    fn given_up(&self, list: &Path) -> PathBuf {
-        list.join(format!("refused-{}", self.receipt.max_bytes))
-    }
-
-    fn is_settled(&self, list: &Path) -> bool {
-        list.join("done").exists() || self.given_up(list).exists()
+    /// Whether a scheduled snapshot has its list, or a receipt of all names.
+    fn has_list(&self, snapshot: &SnapshotInfo) -> bool {
+        self.list(CHANGED, snapshot).join("names").exists()
+            || self.receipt.out.join(&snapshot.name).join(STATEMENT).is_file()
     }
 
     /// How a list begins. Another snapshot may get the same name later.
@@ -78,15 +75,13 @@ impl Each<'_> {
             "it has the receipts of another path or snapshot: give each path its own --out, and \
              each snapshot a new name"
         );
-        if age.is_some() && self.is_settled(&list) {
+        if age.is_some() && done.exists() {
             return Ok(());
         }
-        // What the tree itself rules out is given up when the snapshot leaves the latest ones.
-        // That is sooner if the schedule keeps fewer, or its list would be handed on for good.
-        let own = self.history.schedules.iter().find(|it| it.name == receipt.snapshot);
-        let kept = own.map_or(u64::MAX, |it| it.keep_secs / it.every_secs);
-        let tries = receipt.latest.map(|it| kept.min(it.into()));
-        let mut is_done = age.zip(tries).is_none_or(|(age, it)| age as u64 + 1 >= it);
+        // Each later list has a refused name again, so only the latest snapshot fails for it.
+        let mut later = receipt.scheduled(self.history).take(age.unwrap_or(0));
+        let is_handed_on = age.is_none() || later.any(|it| self.has_list(it));
+        let mut is_done = true;
         let mut failed = 0;
         for name in names {
             let path = Names([&receipt.path.0[..], &[Bytes::copy_from_slice(name)]].concat());
@@ -95,12 +90,12 @@ impl Each<'_> {
             let out = out.join(OsStr::from_bytes(name));
             if let Err(error) = receipt.make_missing(past, &path, &out, as_json) {
                 eprintln!("{}: {error:#}", shown_path(&out));
-                (failed, is_done) = (failed + 1, is_done && error.is::<Refused>());
+                is_done &= is_handed_on && error.is::<Refused>();
+                failed += u64::from(!(age > Some(0) && error.is::<Refused>()));
             }
         }
         if is_done {
-            let mark = if age.is_some() && failed > 0 { self.given_up(&list) } else { done };
-            fs::create_dir_all(mark).with_context(|| cannot_write(&list))?;
+            fs::create_dir_all(done).with_context(|| cannot_write(&list))?;
         }
         ensure!(failed == 0, "{failed} of its names got no receipt");
         Ok(())
@@ -115,7 +110,7 @@ impl Each<'_> {
         {
             let (list, snapshot) = entry.map(|it| (it.path(), it.file_name()))?;
             let is_kept = self.history.snapshots.iter().any(|it| snapshot == *it.name);
-            if !is_kept && !self.is_settled(&list) && list.join("names").exists() {
+            if !is_kept && !list.join("done").exists() && list.join("names").exists() {
                 let (text, out) = (fs::read(list.join("names"))?, out.join(snapshot));
                 let lacks = |it: &&[u8]| {
                     let path = [&self.receipt.path.0[..], &[Bytes::copy_from_slice(it)]].concat();
@@ -140,11 +135,7 @@ impl Each<'_> {
                 && fs::read(list.join("names")).is_ok_and(|text| text.starts_with(&head))
         };
         // What is new in a snapshot that got no list would have no receipts once that expires.
-        let has_list = |it: &&SnapshotInfo| {
-            self.list(CHANGED, it).join("names").exists()
-                || self.receipt.out.join(&it.name).join(STATEMENT).is_file()
-        };
-        let old = self.receipt.scheduled(self.history).skip(age + 1).find(has_list);
+        let old = self.receipt.scheduled(self.history).skip(age + 1).find(|it| self.has_list(it));
         let Some(old) = old.or_else(|| self.history.snapshots.iter().find(has_all)) else {
             // Such a schedule has a second snapshot only for a part of the day.
             let mut own =
@@ -189,10 +180,8 @@ impl Each<'_> {
             *differs = *differs || old.is_none_or(|old| !is_same(both, &old.file, &new.file));
             Ok(())
         })?;
-        // A name that was refused is owed a receipt once the cause has been removed.
-        found.retain(|_, ([old, new], differs)| {
-            *differs || (*new..*old).contains(&self.receipt.max_bytes)
-        });
+        // A name that was refused is owed a receipt, whether or not the cause has been removed.
+        found.retain(|_, ([old, _], differs)| *differs || *old > self.receipt.max_bytes);
         let mut names = Vec::from_iter(found);
         names.sort_by_key(|(_, ([_, bytes], _))| *bytes);
         Ok(names.into_iter().map(|(name, _)| name).collect())
