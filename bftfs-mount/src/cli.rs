@@ -55,6 +55,7 @@ pub struct Cli {
     /// With log_errors, each failed call is logged with its cause; log_errors=all includes lookups
     /// of absent names. After a restore, restored=FILE replaces the cluster file with that one, but
     /// keeps this client's entry. A joint cluster also needs fingerprint=DIGITS.
+    /// Root can label the mount for SELinux with context, fscontext, defcontext and rootcontext.
     #[arg(short = 'o', value_name = "OPTION,…", value_delimiter = ',')]
     pub options: Vec<String>,
     /// Memory for files in directories that only this mount uses, such as 512M; an eighth of the

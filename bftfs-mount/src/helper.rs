@@ -12,6 +12,7 @@ use rustix::mount::MountFlags;
 
 pub use self::remount::remount;
 use crate::cli;
+use crate::options::labels::rejoin;
 use crate::options::{MountOptions, OptionsError};
 
 /// The name under which mount(8) runs this program.
@@ -110,7 +111,7 @@ impl HelperCli {
         // mount(8) compares the source with /etc/fstab to see what is mounted.
         let mut options = vec![format!("fsname={}", self.source.display())];
         let program = cli::command();
-        for option in self.options {
+        for option in rejoin(self.options) {
             let flag = option.split_once('=').and_then(|(name, value)| {
                 let name = name.replace('_', "-");
                 let known = program.get_arguments().any(|known| known.get_long() == Some(&name));
@@ -184,6 +185,12 @@ mod tests {
         assert!(command("mount.bftfs /a /srv -o vers=4,ro").settle().is_err());
         let sloppy = command("mount.bftfs /a /srv -s -o vers=4,ro").settle().expect("options");
         assert!(sloppy.1.read_only);
+    }
+
+    #[test]
+    fn a_label_stays_whole() {
+        let call = r#"mount.bftfs /a /srv -s -o context="u:r:t:s0:c1,c2",timeout=5"#;
+        assert!(translated(call).ends_with(r#"=5 -o fsname=/a,context="u:r:t:s0:c1,c2" /srv"#));
     }
 
     #[test]

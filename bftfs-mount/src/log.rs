@@ -2,6 +2,7 @@
 
 use std::fs::OpenOptions;
 use std::io::{self, IsTerminal as _, Write as _, stderr};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 use anyhow::Context as _;
@@ -19,6 +20,8 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 
 /// The log filter without `RUST_LOG`.
 const FILTER: &str = "info,fuser=error";
+/// The mode of a new log, which names files.
+const MODE: u32 = 0o600;
 const NO_THREAD: &str = "cannot start the thread that writes the log";
 
 /// Writes the last lines when it is dropped.
@@ -37,7 +40,7 @@ pub(crate) fn start(path: Option<&Path>, is_background: bool) -> anyhow::Result<
     let (mut main, mut syslog) = (QueuedLog::stderr().context(NO_THREAD)?, None);
     bftfs_ops::log::report_panics();
     if let Some(path) = path {
-        let file = OpenOptions::new().append(true).create(true).open(path);
+        let file = OpenOptions::new().append(true).create(true).mode(MODE).open(path);
         let mut file = file.with_context(|| format!("cannot log to {}", path.display()))?;
         main = QueuedLog::start(move |_, line| file.write_all(line)).context(NO_THREAD)?;
     } else if is_background {

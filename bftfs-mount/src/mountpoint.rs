@@ -7,7 +7,7 @@ use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use fuser::Session;
+use fuser::{MountOption, Session};
 use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags};
 use rustix::io::Errno;
 use rustix::mount::{MountFlags, UnmountFlags};
@@ -15,6 +15,7 @@ use rustix::mount::{MountFlags, UnmountFlags};
 use crate::fuse::Fuse;
 use crate::mount_table;
 use crate::options::MountOptions;
+use crate::options::labels::Labels;
 use crate::session::{Backend, Mode};
 
 /// Why a directory cannot be a mount point, and what to do about it.
@@ -91,6 +92,16 @@ pub fn mount<C: Backend>(
     mode: Mode,
     serve: Fuse<C>,
 ) -> io::Result<Session<Fuse<C>>> {
+    mount_labelled(path, (options, &Labels::default()), mode, serve)
+}
+
+/// The same with labels for SELinux.
+pub(crate) fn mount_labelled<C: Backend>(
+    path: &Path,
+    options: (&MountOptions, &Labels),
+    mode: Mode,
+    serve: Fuse<C>,
+) -> io::Result<Session<Fuse<C>>> {
     let kernel = serve.kernel();
     let session = open_session(path, options, mode, serve)?;
     kernel.mounted(path, session.notifier());
@@ -99,12 +110,13 @@ pub fn mount<C: Backend>(
 
 fn open_session<C: Backend>(
     path: &Path,
-    options: &MountOptions,
+    (options, labels): (&MountOptions, &Labels),
     mode: Mode,
     serve: Fuse<C>,
 ) -> io::Result<Session<Fuse<C>>> {
-    let config = options.to_fuser(mode);
-    let device = match mount_directly(path, options, mode) {
+    let mut config = options.to_fuser(mode);
+    config.mount_options.extend(labels.words().map(MountOption::CUSTOM));
+    let device = match mount_directly(path, (options, labels), mode) {
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
             return Session::new(serve, path, &config);
         }
@@ -116,10 +128,15 @@ fn open_session<C: Backend>(
     })
 }
 
-fn mount_directly(path: &Path, options: &MountOptions, mode: Mode) -> io::Result<File> {
+fn mount_directly(
+    path: &Path,
+    (options, labels): (&MountOptions, &Labels),
+    mode: Mode,
+) -> io::Result<File> {
     let device = OpenOptions::new().read(true).write(true).open("/dev/fuse")?;
     let (uid, gid) = (rustix::process::getuid().as_raw(), rustix::process::getgid().as_raw());
-    let data = CString::new(options.data(device.as_raw_fd(), uid, gid))?;
+    let data = options.data(device.as_raw_fd(), uid, gid);
+    let data = CString::new(labels.words().fold(data, |data, word| data + "," + &word))?;
     let kind = format!("fuse.{}", options.subtype);
     let flags = options.flags(mode);
     rustix::mount::mount(&options.fsname, path, kind, flags, Some(data.as_c_str()))?;

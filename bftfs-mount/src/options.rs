@@ -1,13 +1,16 @@
 //! Mount options: `-o` of mount(8) and mount.fuse3(8).
 
+pub(crate) mod labels;
+
 use std::time::Duration;
 
 use bftfs_fs::Touch;
-use bftfs_fs::client::SnapshotDirectory;
 use bftfs_net::input::parse_duration;
+use bytes::Bytes;
 use fuser::{Config, MountOption, SessionACL};
 use rustix::mount::MountFlags;
 
+use self::labels::{Labels, is_label, rejoin};
 use crate::calls::{LogErrors, Policy};
 use crate::session::Mode;
 
@@ -106,16 +109,14 @@ pub(crate) struct FurtherOptions {
     /// The path of a restored cluster's file.
     pub(crate) restored: Option<String>,
     pub(crate) fingerprint: Option<String>,
+    pub(crate) labels: Labels,
 }
 
 impl FurtherOptions {
     /// Where snapshots are shown.
-    pub(crate) fn snapshot_directory(&self) -> Option<SnapshotDirectory> {
-        match self.snapdir.as_deref() {
-            None => Some(SnapshotDirectory::UnlessTaken(".snapshots".into())),
-            Some("") => None,
-            Some(name) => Some(SnapshotDirectory::Always(name.to_owned().into())),
-        }
+    pub(crate) fn snapshot_directory(&self) -> Option<Bytes> {
+        let name = self.snapdir.as_deref().unwrap_or(".snapshots");
+        (!name.is_empty()).then(|| name.to_owned().into())
     }
 }
 
@@ -129,7 +130,8 @@ pub enum OptionsError {
          relatime, noatime, diratime, nodiratime, cache=none, cache=read, cache=all, commit=TIME, \
          sync, async, dirsync, lazytime, page_cache, actimeo=SECONDS, snapdir=NAME, fsname=NAME, \
          subtype=NAME, async_append, async_write, compress, snapshot=NAME, uidmap=RANGE, \
-         gidmap=RANGE, log_errors, log_errors=all, restored=FILE, fingerprint=DIGITS"
+         gidmap=RANGE, log_errors, log_errors=all, restored=FILE, fingerprint=DIGITS, \
+         context=LABEL, fscontext=LABEL, defcontext=LABEL, rootcontext=LABEL"
     )]
     Unknown(String),
     /// An option whose value is missing or has a comma, backslash or control character.
@@ -143,6 +145,9 @@ pub enum OptionsError {
         "-o {0}: it needs a file name, such as snapdir=.snapshots; snapdir= shows no snapshots"
     )]
     Name(String),
+    /// An option whose value cannot be a label of SELinux.
+    #[error("-o {0}: it needs a label of SELinux, in double quotes if that has commas")]
+    Label(String),
 }
 
 impl Default for MountOptions {
@@ -182,8 +187,8 @@ impl MountOptions {
         words: impl IntoIterator<Item = &'a str>,
     ) -> Result<(Self, FurtherOptions), OptionsError> {
         let (mut options, mut further) = (Self::default(), FurtherOptions::default());
-        for word in words {
-            options.set(word, &mut further)?;
+        for word in rejoin(words) {
+            options.set(&word, &mut further)?;
         }
         // mount(8) passes `rw` unless it is told otherwise.
         options.read_only |= further.snapshot.is_some();
@@ -227,6 +232,7 @@ impl MountOptions {
             "nostrictatime" => self.unset(Mode::Strict),
             "norelatime" => self.unset(Mode::Relatime),
             "atime" => self.unset(Mode::RoLookup),
+            other if is_label(other) => further.labels.set(other)?,
             other if IGNORED.contains(&other) => {}
             other if IGNORED_PREFIXES.iter().any(|prefix| other.starts_with(prefix)) => {}
             other => self.set_value(other, further)?,
@@ -251,12 +257,15 @@ impl MountOptions {
             further.snapdir = Some(value.to_owned());
             return if is_valid { Ok(()) } else { Err(OptionsError::Name(word.to_owned())) };
         }
+        if key == "fingerprint" {
+            further.fingerprint = Some(value.to_owned());
+            return Ok(());
+        }
         let place = match key {
             "fsname" => Some(&mut self.fsname),
             "subtype" => Some(&mut self.subtype),
             "snapshot" => Some(further.snapshot.get_or_insert_default()),
             "restored" => Some(further.restored.get_or_insert_default()),
-            "fingerprint" => Some(further.fingerprint.get_or_insert_default()),
             // `IdMap` parses these.
             "uidmap" | "gidmap" => None,
             _ => return Err(OptionsError::Unknown(word.to_owned())),
@@ -399,6 +408,19 @@ mod tests {
         let ignored =
             "soft,bg,acl,user_xattr,X-mount.mkdir,comment=a,user=bob,nosymfollow,symfollow";
         assert_eq!(parse(ignored), MountOptions::default());
+    }
+
+    #[test]
+    fn labels_of_selinux_may_have_commas_within_quotes() {
+        let words = r#"context="u:r:t:s0:c1,c2",ro,rootcontext=a,rootcontext=b,fsname=a"b,sync"#;
+        let (options, further) = MountOptions::parse_all(words.split(',')).expect("options");
+        assert!(options.read_only && options.sync);
+        let expected = [r#"context="u:r:t:s0:c1,c2""#, r#"rootcontext="b""#];
+        assert_eq!(Vec::from_iter(further.labels.words()), expected);
+        for wrong in ["context", "fscontext=", r#"defcontext="""#, r#"context="a,ro"#] {
+            let error = MountOptions::parse(wrong.split(','));
+            assert_eq!(error, Err(OptionsError::Label(wrong.to_owned())));
+        }
     }
 
     #[test]

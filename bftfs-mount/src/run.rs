@@ -25,6 +25,7 @@ use crate::fuse::{Fuse, Kernel};
 use crate::ids::IdMap;
 use crate::mappings::Mappings;
 use crate::ops::{MountFacts, OperatedMount};
+use crate::options::labels::Labels;
 use crate::options::{CacheLevel, FurtherOptions, MountOptions};
 use crate::rescue::{RescuePlaces, Rescuer};
 use crate::serve::Watch;
@@ -124,7 +125,8 @@ pub fn run(cli: Cli) -> Result<(), MountError> {
     let mount =
         Mount { mode, options, mountpoint, cluster, client, backlog, volume, stats, followers };
     let (desk, watch, stopping) = mount.prepare(&cli, &further).inspect_err(|_| mount.close())?;
-    let (kernel, control, files) = mount.begin(&cli, &watch).inspect_err(|_| mount.close())?;
+    let (kernel, control, files) =
+        mount.begin(&cli, &further.labels, &watch).inspect_err(|_| mount.close())?;
     let served = watch.wait(&mount.mountpoint).or_status(EXIT_SYSTEM);
     let last_control = Control::open_ending(Arc::clone(&mount.backlog), mount.followers.clone());
     // The next mount may want the same sockets.
@@ -211,9 +213,10 @@ impl Mount {
     fn begin(
         &self,
         cli: &Cli,
+        labels: &Labels,
         watch: &Watch,
     ) -> Result<(Kernel, Option<Control>, Option<File>), MountError> {
-        let kernel = self.start(watch).or_status(EXIT_MOUNT)?;
+        let kernel = self.start(labels, watch).or_status(EXIT_MOUNT)?;
         let mut files = None;
         let control = mount_table::find(&self.mountpoint).and_then(|mounted| {
             watch.mounted(mounted.device.clone());
@@ -253,18 +256,21 @@ impl Mount {
 
     /// Mounts, and serves on a thread of its own. The first request of the kernel is answered when
     /// this returns.
-    fn start(&self, watch: &Watch) -> anyhow::Result<Kernel> {
+    fn start(&self, labels: &Labels, watch: &Watch) -> anyhow::Result<Kernel> {
         let stats = Arc::clone(&self.stats);
         let fuse = Fuse::new(self.volume.clone(), stats, watch.ended());
         let kernel = fuse.kernel();
         kernel.last_pages.heed(Arc::clone(&watch.signalled));
-        let hint = if rustix::process::geteuid().is_root() {
+        let hint = if labels.words().next().is_some() {
+            "a label needs root, and SELinux with a policy that has it"
+        } else if rustix::process::geteuid().is_root() {
             "is /dev/fuse there? (modprobe fuse)"
         } else {
             "may this user open /dev/fuse, is fusermount3 installed, and for allow_other \
              user_allow_other set in /etc/fuse.conf?"
         };
-        let session = mountpoint::mount(&self.mountpoint, &self.options, self.mode, fuse)
+        let options = (&self.options, labels);
+        let session = mountpoint::mount_labelled(&self.mountpoint, options, self.mode, fuse)
             .with_context(|| format!("cannot mount on {}; {hint}", self.mountpoint.display()))?;
         let serving = session.spawn().context("cannot start the thread that serves the kernel")?;
         // When dropped, it would unmount whatever is mounted there at that time.

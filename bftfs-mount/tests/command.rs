@@ -70,6 +70,23 @@ fn a_missing_cluster_file_is_status_2_and_named() {
 }
 
 #[test]
+fn a_new_log_is_private() {
+    let directory = tempfile::tempdir().expect("temporary directory");
+    let script = r#"umask 0; "$0" --log log none; stat -c %a log"#;
+    let mut shell = Command::new("sh");
+    shell.args(["-c", script, env!("CARGO_BIN_EXE_bftfs-mount")]).current_dir(&directory);
+    assert_eq!(shell.output().expect("sh runs").stdout, b"600\n");
+}
+
+#[test]
+fn a_pasted_fingerprint_and_labels_are_no_wrong_usage() {
+    let directory = tempfile::tempdir().expect("temporary directory");
+    for options in ["restored=new,fingerprint=12345\r", r#"context="u:r:t:s0:c1,c2",fscontext=a"#] {
+        refused(&["-o", options, "."], directory.path(), 2, "cluster.toml");
+    }
+}
+
+#[test]
 fn files_come_from_their_option_the_directory_or_the_variable() {
     let directory = tempfile::tempdir().expect("temporary directory");
     for (program, line, file) in [

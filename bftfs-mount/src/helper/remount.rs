@@ -17,6 +17,7 @@ use rustix::mount::MountFlags;
 use super::{HelperCli, is_known, restrictions};
 use crate::cli::{self, Cli};
 use crate::mount_table::{self, Mounted};
+use crate::options::labels::{is_label, rejoin};
 use crate::options::{FurtherOptions, MountOptions};
 use crate::session::Mode;
 use crate::{files_in_use, mountpoint};
@@ -66,7 +67,7 @@ struct Running {
 impl Running {
     fn read(helper: &HelperCli, mounted: &Mounted, shown: &str) -> Result<Self> {
         // Without its process, only what the kernel shows is known of a mount.
-        let options = shown.split(',').filter(|it| is_known(it)).map(String::from).collect();
+        let options = rejoin(shown.split(',')).into_iter().filter(|it| is_known(it)).collect();
         let mut arguments = HelperCli { options, ..helper.clone() }.into_arguments();
         let (mut files, mut doubt) = (Vec::new(), String::new());
         match files_in_use::process(mounted) {
@@ -98,10 +99,12 @@ impl Running {
         let mut kept = vec![format!("fsname={}", options.fsname)];
         kept.extend(further.restored.map(|file| format!("restored={file}")));
         kept.extend(further.fingerprint.map(|digits| format!("fingerprint={digits}")));
+        helper.options = rejoin(helper.options);
         helper.options.retain(|option| match option.split('=').next() {
             Some("remount" | "user_id" | "group_id" | "seclabel") => false,
             Some("relatime") => !(is_partial && mode == Mode::Strict),
-            _ => true,
+            // The kernel may spell a label otherwise.
+            _ => !(is_partial && is_label(option)),
         });
         helper
             .options
@@ -161,6 +164,6 @@ fn settings(mut cli: Cli) -> Result<BTreeMap<&'static str, String>> {
     all.extend(fields!(MountOptions = options, allow_other default_permissions diratime page_cache
         cache sync commit fsname subtype; read_only dev suid exec symfollow rdirplus mode));
     all.extend(fields!(FurtherOptions = further, actimeo async_append async_write compress
-        log_errors snapdir snapshot restored fingerprint;));
+        log_errors snapdir snapshot restored fingerprint labels;));
     Ok(all)
 }

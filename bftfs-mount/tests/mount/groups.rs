@@ -5,7 +5,6 @@ use std::os::unix::fs::{MetadataExt as _, chown};
 use std::path::Path;
 use std::process::Command;
 
-use bftfs_fs::client::SnapshotDirectory;
 use bftfs_fs::{GROUPS_MAX, ROOT, SetAttributes, SetTime, XattrMode, access};
 use bftfs_mount::calls::{OpenHow, Requester};
 use bftfs_mount::session::{Error, Mode};
@@ -162,7 +161,7 @@ fn nor_what_an_entry_of_an_acl_could_deny() {
 fn nor_the_snapshots_of_a_directory_below_the_root() {
     need_fuse!();
     let mount = Mounted::with_option(&Double::default(), Mode::Relatime, "default_permissions");
-    mount.behind.show_snapshots(SnapshotDirectory::Always("past".into()));
+    mount.behind.show_snapshots("past".into());
     let find = |parent, name: &[u8]| call(|then| mount.volume.lookup(UNSEEN, parent, name, then));
     for (directory, error) in [(ROOT.0, Error::NOENT), (make(&mount, "d/", 0o755), Error::ACCESS)] {
         let list = find(directory, b"past").expect("it always exists");

@@ -9,7 +9,7 @@ use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use bftfs_fs::behind::{BehindSettings, BehindStatus, Rescue};
-use bftfs_fs::client::{FileCall, FileClient, FileOutput, OpenId, ReadPolicy, SnapshotDirectory};
+use bftfs_fs::client::{FileCall, FileClient, FileOutput, OpenId, ReadPolicy};
 use bftfs_fs::{Attributes, Call, Credentials, Errno, Ino, Outcome};
 use bftfs_net::{ClientHandle, Clock};
 use bftfs_proto::client::{ClientEvent, Failure, How};
@@ -124,8 +124,8 @@ impl<B> Connection<B> {
     }
 
     /// See [`FileClient::show_snapshots`].
-    pub fn show_snapshots(&self, directory: SnapshotDirectory) {
-        self.shared.state.lock().files.show_snapshots(directory);
+    pub fn show_snapshots(&self, name: Bytes) {
+        self.shared.state.lock().files.show_snapshots(name);
     }
 
     /// See [`FileClient::show_only_snapshot`].

@@ -24,7 +24,7 @@ use crate::call::{Call, Credentials};
 use crate::operation::{LockQuestion, Outcome};
 use crate::sessions::delegation::nudged_delegation;
 
-pub use self::calls::{FileCall, Notice, OpenId, ReadPolicy, SnapshotDirectory, UNKNOWN_GROUPS};
+pub use self::calls::{FileCall, Notice, OpenId, ReadPolicy, UNKNOWN_GROUPS};
 #[cfg(feature = "faults")]
 pub use self::faults::FileFault;
 pub use self::session::{is_of_snapshots, lists_snapshots};
@@ -59,11 +59,12 @@ impl FileClient {
         self
     }
 
-    /// From now on, the calls of [`Self::start`] find the snapshots of each live directory in it.
+    /// From now on, the calls of [`Self::start`] find the snapshots of each live directory under
+    /// this `name` in it. That hides a real entry, which can then be neither made nor removed.
     /// Their files have [numbers](is_of_snapshots) that only these calls understand. A change of
     /// one gives EROFS, every lock is granted, and a read of a removed snapshot gives ESTALE.
-    pub fn show_snapshots(&mut self, directory: SnapshotDirectory) {
-        self.session.snapshots.directory = Some(directory);
+    pub fn show_snapshots(&mut self, name: Bytes) {
+        self.session.snapshots.directory = Some(name);
     }
 
     /// Has the calls of [`Self::start`] find the files of one snapshot in place of the live ones,

@@ -4,7 +4,6 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use bftfs_proto::client::How;
-use bytes::Bytes;
 
 use crate::attributes::Ino;
 use crate::call::{Call, Credentials};
@@ -20,16 +19,6 @@ pub const UNKNOWN_GROUPS: u32 = u32::MAX;
 /// A handle: an open file or directory. The caller chooses the number, and uses none twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct OpenId(pub u64);
-
-/// The name of the unlisted directory that has a subdirectory for each snapshot.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum SnapshotDirectory {
-    /// It exists in a directory that has snapshots, and no real entry of this name.
-    UnlessTaken(Bytes),
-    /// It exists everywhere, and hides real entries. So no client can fake a snapshot.
-    Always(Bytes),
-}
 
 /// How a call reads. By default with read-only requests, and no more than it asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,6 +1,6 @@
 //! Paths through directories whose entries change.
 
-use bftfs_fs::client::{FileCall, OpenId, SnapshotDirectory, UNKNOWN_GROUPS, is_of_snapshots};
+use bftfs_fs::client::{FileCall, OpenId, UNKNOWN_GROUPS, is_of_snapshots};
 use bftfs_fs::{
     Attributes, Call, Credentials, Errno, Ino, LEVEL, Operation, ROOT, RegisteredClient,
     RenameMode, Rule, SetAttributes,
@@ -194,7 +194,7 @@ fn a_long_listing_of_busy_directories_is_still_prefetched() {
 #[test]
 fn neither_a_strict_lookup_nor_a_hidden_name_comes_from_the_cache() {
     let mut rig = Rig::caching();
-    rig.hosts[0].client.show_snapshots(SnapshotDirectory::Always("past".into()));
+    rig.hosts[0].client.show_snapshots("past".into());
     let [ino, _] = ["d", "past"].map(|name| rig.directory(name));
     rig.list_root();
     assert!(is_of_snapshots(rig.walk(&root(), "past").unwrap().ino));

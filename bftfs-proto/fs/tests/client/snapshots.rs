@@ -1,6 +1,6 @@
 //! The directory of snapshots.
 
-use bftfs_fs::client::{FileCall, OpenId, SnapshotDirectory, UNKNOWN_GROUPS};
+use bftfs_fs::client::{FileCall, OpenId, UNKNOWN_GROUPS};
 use bftfs_fs::history::HistoryChange;
 use bftfs_fs::{
     Call, Credentials, Errno, Ino, LockClass, Operation, Outcome, ROOT, RegisteredClient, Response,
@@ -15,10 +15,10 @@ use crate::rig::{Rig, SECOND, kind};
 
 const NAME: Bytes = Bytes::from_static(b".snapshots");
 
-/// The client 0 has the default of mounts, and the client 1 lets snapshots win.
+/// The clients 0 and 1 show snapshots.
 fn showing(mut rig: Rig) -> Rig {
-    rig.hosts[0].client.show_snapshots(SnapshotDirectory::UnlessTaken(NAME));
-    rig.hosts[1].client.show_snapshots(SnapshotDirectory::Always(NAME));
+    rig.hosts[0].client.show_snapshots(NAME);
+    rig.hosts[1].client.show_snapshots(NAME);
     rig
 }
 
@@ -135,20 +135,19 @@ fn changes_are_refused_and_locks_granted_without_a_request() {
 }
 
 #[test]
-fn a_real_entry_wins_only_by_default_and_is_kept_in_snapshots() {
+fn a_real_entry_is_hidden_but_kept_in_snapshots() {
     let mut rig = showing(Rig::caching());
-    assert_eq!(rig.find(0, ".snapshots"), Err(Errno::ENOENT));
-    let real = attributes(rig.call(0, plain(mkdir(ROOT, ".snapshots", 0o755)))).ino;
-    rig.create(0, real, "mine");
+    let real = attributes(rig.outside(mkdir(ROOT, ".snapshots", 0o755))).ino;
+    rig.create(2, real, "mine");
     assert!(rig.names(1, ".snapshots").is_empty() && rig.names(1, "").is_empty());
     rig.take("one");
-    assert_eq!(rig.names(0, ".snapshots"), ["mine"]);
+    assert_eq!(rig.names(0, ".snapshots"), ["one"]);
     assert_eq!(rig.names(1, ".snapshots/one"), [NAME]);
     assert_eq!(rig.names(1, ".snapshots/one/.snapshots"), ["mine"]);
     let rmdir = Operation::Rmdir { parent: ROOT, name: NAME, keep: false };
     assert_eq!(rig.call(1, plain(rmdir)), Err(Errno::EROFS));
     rig.outside(mkdir(ROOT, "new", 0o755)).unwrap();
-    assert_eq!(rig.find(0, "new/.snapshots"), Err(Errno::ENOENT));
+    assert!(rig.names(0, "new/.snapshots").is_empty());
     rig.take("two");
     assert_eq!(rig.names(0, "new/.snapshots"), ["two"]);
     assert_eq!(rig.find(0, "new/.snapshots/two/.snapshots"), Err(Errno::ENOENT));
@@ -156,9 +155,27 @@ fn a_real_entry_wins_only_by_default_and_is_kept_in_snapshots() {
 }
 
 #[test]
+fn no_entry_is_made_that_would_be_hidden() {
+    for mut rig in [Rig::caching(), Rig::writing_behind()].map(showing) {
+        let parent = attributes(rig.call(0, plain(mkdir(ROOT, "d", 0o755)))).ino;
+        let ino = rig.create(0, parent, "f").ino;
+        for operation in [
+            mkdir(parent, ".snapshots", 0o755),
+            Operation::Symlink { parent, name: NAME, target: "f".into() },
+            Operation::Link { ino, parent, name: NAME },
+        ] {
+            assert_eq!(rig.call(0, plain(operation)), Err(Errno::EEXIST));
+        }
+        let ticket = rig.start_open(0, create(parent, ".snapshots"));
+        assert_eq!(rig.outcome(ticket), Err(Errno::EEXIST));
+        assert!(rig.names(0, "d/.snapshots").is_empty());
+    }
+}
+
+#[test]
 fn below_level_3_there_are_none() {
     let mut rig = showing(Rig::with(2, true, false));
-    assert_eq!(rig.find(0, ".snapshots"), Err(Errno::ENOENT));
+    assert!(rig.names(0, ".snapshots").is_empty());
     assert_eq!(rig.find(1, ".snapshots/one"), Err(Errno::ENOENT));
 }
 
@@ -248,11 +265,11 @@ fn a_cancelled_lookup_asks_no_further_question() {
     let mut rig = showing(Rig::new());
     rig.with_versions(0o755);
     rig.delays_withdrawals = true;
-    rig.hold(kind!(Lookup | Snapshots));
+    rig.hold(kind!(Access | Snapshots));
     let ticket = rig.start(0, plain(Operation::Lookup { parent: ROOT, name: NAME }));
-    let [lookup] = rig.held();
+    let [search] = rig.held();
     rig.cancel(0, ticket);
-    rig.deliver(lookup);
+    rig.deliver(search);
     assert_eq!(rig.sent(kind!(Snapshots)), 0);
     assert!(rig.result(ticket).is_some());
 }

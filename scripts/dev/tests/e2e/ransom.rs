@@ -113,8 +113,7 @@ impl Scene<'_> {
         assert_eq!(run(fresh.point(), LIST_TREE)?, run(&original, LIST_TREE)?);
         assert_eq!(run(fresh.point(), "cat audit/*")?, "before\nafter\nnonsense\n");
         acknowledged.verify(fresh.point())?;
-        // This is why the recovery names the directory.
-        assert_eq!(run(fresh.point(), &format!("cat .snapshots/{good}/tree/large"))?, "fake\n");
+        run(fresh.point(), &format!("cmp .snapshots/{good}/tree/large tree/large"))?;
         let lies = Lies::all(self.lab.cluster.replica(LIAR)?.log()).told();
         ensure!(lies.contains("invents Reply"), "the liar has only told {lies:?}");
         Ok(())
@@ -138,7 +137,7 @@ impl Scene<'_> {
             "snapshot schedule weekly --every 1min --keep 1min",
             "snapshot take lasting --keep 1y",
             "approvals 1",
-            "capacity --bytes 1",
+            "capacity --bytes 1B",
             "set thief --admin",
             "set dev --read-only",
             "revoke dev",

@@ -57,8 +57,18 @@ fn every_block_of_the_page_is_used() -> Result<()> {
 }
 
 #[test]
+fn the_gateway_refuses_other_versions_of_rclone() {
+    follow("versions", 0);
+}
+
+#[test]
 fn a_log_keeps_every_line() {
     follow("logs", 0);
+}
+
+#[test]
+fn a_log_that_begins_before_its_mount_does_not_go_to_the_local_disk() {
+    follow("bare", 0);
 }
 
 #[test]

@@ -33,7 +33,7 @@ const RESTORE: &str = r#"
 fn tools_restore_a_tree_until_its_snapshot_is_removed() {
     with_cluster(4, |lab| {
         let (a, b) = (lab.mount("a", MountMode::Relatime)?, lab.mount("b", MountMode::Relatime)?);
-        bash(lab, "sample local; cp -a local a/tree; sync a/tree; [[ ! -e b/.snapshots ]]")?;
+        bash(lab, "sample local; cp -a local a/tree; sync a/tree; [[ -z $(ls b/.snapshots) ]]")?;
         admin(lab, &["snapshot", "take", "first"])?;
         bash(lab, "echo changed >a/tree/text; rm -r a/tree/{sub,large,sparse}; sync a/tree")?;
         bash(lab, "same local b/.snapshots/first/tree")?;
@@ -70,11 +70,18 @@ const RIGHTS: &str = r#"
         fails 'Permission denied' as 7 7 cat $old/secret
         [[ $(as 7 7 $old/id -u) == 7 ]]
     done
-    [[ $(ls a/.snapshots) == real && $(ls strict/past/first/.snapshots) == real ]]
+    [[ $(ls a/.snapshots) == first && $(ls strict/past/first/.snapshots) == first ]]
     [[ $(ls strict) == d && $(ls strict/past) == first && ! -e off/d/.snapshots ]]
-    cp -a strict/past/first a/copy; [[ $(ls a/copy/.snapshots) == real ]]
-    fails 'File exists' mkdir a/d/.snapshots
-    mv -T a/copy/.snapshots a/d/.snapshots; [[ $(ls a/d/.snapshots) == real ]]
+    [[ $(<a/.snapshots/first/d/secret) == text && $(ls -A a) != *.snapshots* ]]
+    cp -a strict/past/first off/copy; [[ $(ls off/copy/.snapshots) == first ]]
+    # Nothing is stored where it would be hidden, not even in a directory that is not sent yet.
+    fails 'File exists' cp -a strict/past/first a/copy2
+    for top in a/d a/new; do
+        mkdir -p $top; fails 'File exists' mkdir $top/.snapshots
+        fails 'Is a directory' tee $top/.snapshots </dev/null
+        mkdir $top/other; fails 'cannot move' mv -T $top/other $top/.snapshots
+        [[ ! -e off/${top#a/}/.snapshots ]]
+    done
 "#;
 
 #[test]
@@ -84,10 +91,8 @@ fn old_permissions_apply_without_privileges_and_options_choose_the_name() {
         let options = ["-o", "snapdir=past,suid,default_permissions"];
         let _strict = lab.mount_with("strict", MountMode::Strict, &options)?;
         let _off = lab.mount_with("off", MountMode::Relatime, &["-o", "snapdir="])?;
-        bash(
-            lab,
-            "mkdir -p a/{d,past/fake,.snapshots/real}; cp /usr/bin/id a/d; chmod u+s a/d/id",
-        )?;
+        bash(lab, "mkdir -p a/{d,past/fake}; cp /usr/bin/id a/d; chmod u+s a/d/id")?;
+        bash(lab, "mkdir -p off/.snapshots/first/d; echo fake >off/.snapshots/first/d/secret")?;
         bash(lab, "echo text >a/d/secret; chgrp 50 a/d/secret; touch a/d/capable")?;
         let set = |file, name, value: &[u32]| {
             let value: Vec<u8> = value.iter().flat_map(|word| word.to_le_bytes()).collect();
@@ -96,7 +101,7 @@ fn old_permissions_apply_without_privileges_and_options_choose_the_name() {
         set("d/secret", "system.posix_acl_access", &ACL)?;
         set("d/capable", "security.capability", &CAPABILITY)?;
         set("d/capable", "user.note", &[7])?;
-        bash(lab, "sync a/d")?;
+        bash(lab, "sync a/d off")?;
         admin(lab, &["snapshot", "take", "first"])?;
 
         let (old, mut room) = (a.point().join("d/.snapshots/first/capable"), [0_u8; 64]);

@@ -59,10 +59,12 @@ impl<'a> Walk<'a> {
                 file.kind != FileType::Symlink,
                 "{path} is a symbolic link, which is not followed: --list shows where it leads"
             );
-            let advice = match name {
-                b".snapshots" => "Name a snapshot with --snapshot",
-                _ => "Paths begin at the root of the file system: see --list",
-            };
+            // A real entry of this name may be a client's fake of a snapshot.
+            ensure!(
+                name != b".snapshots",
+                "no path leads through .snapshots: name a snapshot with --snapshot"
+            );
+            let advice = "Paths begin at the root of the file system: see --list";
             let (name, path_len) = (Bytes::copy_from_slice(name), path.len());
             path.extend(["/", &shown(&name)]);
             file = lookup(files, file.ino, &name).map_err(|why| {

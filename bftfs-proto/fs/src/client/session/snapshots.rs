@@ -18,7 +18,6 @@ use bytes::Bytes;
 use crate::attributes::{Ino, ROOT};
 use crate::caching::pieces::FileRange;
 use crate::call::{Call, Credentials};
-use crate::client::calls::SnapshotDirectory;
 use crate::client::sources::{self, Cache};
 use crate::errno::Errno;
 use crate::operation::{Operation, Outcome, Response, access};
@@ -33,7 +32,7 @@ use self::numbers::Numbers;
 /// See the module.
 #[derive(Debug, Default)]
 pub(in crate::client) struct Snapshots {
-    pub(in crate::client) directory: Option<SnapshotDirectory>,
+    pub(in crate::client) directory: Option<Bytes>,
     numbers: Numbers,
     /// The questions under way, by ticket.
     asked: BTreeMap<u64, (Question, Credentials, How)>,
@@ -42,9 +41,7 @@ pub(in crate::client) struct Snapshots {
 /// What the replicas are asked for an operation. Its numbers are theirs.
 #[derive(Debug)]
 enum Question {
-    /// Whether a directory has a real entry of this name.
-    Real(Ino, Bytes),
-    /// Whether the user may search it.
+    /// Whether the user may search a directory.
     Search(Ino),
     /// Which snapshots have it.
     List(Ino, Wanted),
@@ -58,8 +55,6 @@ enum Question {
 #[derive(Clone, Copy, Debug)]
 enum Wanted {
     Attributes,
-    /// While it is empty, programs can make a real entry: they may be copying a tree that has one.
-    AttributesUnlessEmpty,
     EntriesAfter(u64),
 }
 
@@ -70,7 +65,6 @@ impl Question {
     /// `None` for a change of a snapshot.
     fn operation(&self) -> Option<Operation> {
         Some(match *self {
-            Self::Real(parent, ref name) => Operation::Lookup { parent, name: name.clone() },
             Self::Search(ino) => Operation::Access { ino, mask: access::EXECUTE },
             Self::List(ino, _) => Operation::Snapshots { ino, name: None },
             Self::Named(ino, ref name) => Operation::Snapshots { ino, name: Some(name.clone()) },
@@ -116,8 +110,7 @@ impl Snapshots {
 
     /// The name of the real entries that programs do not see in this directory.
     pub(super) fn hidden_in(&self, ino: Ino) -> Option<&Bytes> {
-        let Some(SnapshotDirectory::Always(name)) = &self.directory else { return None };
-        (!self.has(ino)).then_some(name)
+        self.directory.as_ref().filter(|_| !self.has(ino))
     }
 
     /// Contents of a file, live or in a snapshot, if the cache has them.
@@ -151,40 +144,36 @@ impl Snapshots {
     fn begin_live(&self, operation: &Operation) -> Option<Next> {
         let is_hidden = |parent: &Ino, name: &Bytes| self.hidden_in(*parent) == Some(name);
         if let Operation::Lookup { parent, name } = operation {
-            return match self.directory.as_ref()? {
-                SnapshotDirectory::Always(own) => {
-                    (own == name).then_some(Question::Search(*parent))
-                }
-                SnapshotDirectory::UnlessTaken(own) => {
-                    (own == name).then(|| Question::Real(*parent, name.clone()))
-                }
-            }
-            .map(Continue);
-        }
-        let removes = if let Operation::Rename { parent, name, new_parent, new_name, .. } =
-            operation
+            is_hidden(parent, name).then_some(Continue(Question::Search(*parent)))
+        } else if let Operation::Create { parent, name, .. }
+        | Operation::Mknod { parent, name, .. }
+        | Operation::Mkdir { parent, name, .. }
+        | Operation::Symlink { parent, name, .. }
+        | Operation::Link { parent, name, .. } = operation
         {
-            is_hidden(parent, name) || is_hidden(new_parent, new_name)
+            is_hidden(parent, name).then_some(Break(Err(Errno::EEXIST)))
+        } else if let Operation::Unlink { parent, name, .. }
+        | Operation::Rmdir { parent, name, .. } = operation
+        {
+            is_hidden(parent, name).then_some(Break(Err(Errno::EROFS)))
+        } else if let Operation::Rename { parent, name, new_parent, new_name, .. } = operation {
+            let moves = is_hidden(parent, name) || is_hidden(new_parent, new_name);
+            moves.then_some(Break(Err(Errno::EROFS)))
         } else {
-            matches!(operation, Operation::Rmdir { parent, name, .. } if is_hidden(parent, name))
-        };
-        removes.then_some(Break(Err(Errno::EROFS)))
+            None
+        }
     }
 
     /// What follows from the answer to a question.
     fn follow(&mut self, question: Question, outcome: Outcome) -> Next {
         match (question, outcome) {
-            (Question::Real(ino, _), Err(Errno::ENOENT)) => {
-                Continue(Question::List(ino, Wanted::AttributesUnlessEmpty))
-            }
             (Question::Search(ino), Ok(_)) => Continue(Question::List(ino, Wanted::Attributes)),
             // Below level 3 there are none.
             (question @ (Question::List(..) | Question::Named(..)), Err(Errno::EOPNOTSUPP)) => {
                 self.follow(question, Ok(Response::Snapshots(Vec::new())))
             }
             (Question::List(ino, wanted), Ok(Response::Snapshots(list))) => Break(match wanted {
-                Wanted::AttributesUnlessEmpty if list.is_empty() => Err(Errno::ENOENT),
-                Wanted::Attributes | Wanted::AttributesUnlessEmpty => {
+                Wanted::Attributes => {
                     let number = self.numbers.number((None, ino));
                     number.map(|ino| Response::Attributes(shown::attributes(ino, &list)))
                 }

@@ -18,11 +18,12 @@ const DESTROY: &str = "
     done
     find $paths -type f -exec shred -n 1 --size 50000 {} +
     chown -R 7 $paths; truncate -s 1000000 bulk/*
-    both 'rm -r $paths; ln -s audit tree; echo pay >greeting; echo nonsense >>audit/log
-        mkdir -p .snapshots/$good; echo fake >.snapshots/$good/greeting'";
+    mkdir -p .snapshots/$good; echo fake >.snapshots/$good/greeting
+    both 'rm -r $paths; ln -s audit tree; echo pay >greeting; echo nonsense >>audit/log'";
 
 const RECOVER: &str = "
-    both 'mkdir damaged; mv tree greeting filler .snapshots damaged'
+    both 'mkdir damaged; mv tree greeting filler damaged'
+    mv $mount/.snapshots $mount/damaged
     for path in $paths; do
         cp -a $mount/.rescue/$good/$path $mount
         cp -a record-$good/$path $record

@@ -15,9 +15,9 @@ use crate::ransom::snapshot_names;
 /// today's.
 const COMPARE: &str = r#"
     same $record $mount
-    for name in $recorded; do same record-$name $mount/$past/$name; done
+    for name in $recorded; do same record-$name $mount/.snapshots/$name; done
     for name in $seen; do
-        for log in $mount/$past/$name/audit/*; do
+        for log in $mount/.snapshots/$name/audit/*; do
             cmp -n "$(stat -c %s $log)" $log $record/audit/${log##*/}
         done
     done
@@ -40,12 +40,7 @@ impl Life<'_> {
     fn check_files(&self) -> Result<()> {
         let (recorded, seen) =
             (self.recorded.join(" "), Vec::from_iter(self.seen.clone()).join(" "));
-        // The thief's `.snapshots` hides the real one.
-        let script = format!(
-            "recorded='{recorded}' seen='{seen}' past=.snapshots options=
-            [[ ! -e $record/$past ]] || past=.past options='-o snapdir=.past'
-            {MOUNT} $options {COMPARE}"
-        );
+        let script = format!("recorded='{recorded}' seen='{seen}'; {MOUNT} {COMPARE}");
         self.bash(AUDITOR, &script)?;
         // What his mount has cached must be current too.
         self.bash(BOB, "same $record $mount")
