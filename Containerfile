@@ -25,5 +25,7 @@ RUN apt-get update \
     && apt-get install --yes --no-install-recommends fuse3 \
     && rm -rf /var/lib/apt/lists/*
 COPY --from=build /src/target/release/bftfs-mount /usr/bin/
+# Changes that the mount loses are saved there.
+VOLUME /var/lib/bftfs-rescue
 ENTRYPOINT ["bftfs-mount"]
 CMD ["/mnt"]

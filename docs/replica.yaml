@@ -37,11 +37,12 @@ spec:
               trap exit TERM
               test -e cluster.toml || echo 'waiting for format or recover: see docs/containers.md'
               until test -e cluster.toml; do sleep 1; done
-              exec bftfs-node run --cluster cluster.toml --data data \
-                  --listen 0.0.0.0:4800 --http 0.0.0.0:4880
+              exec bftfs-node run --cluster cluster.toml --data data --listen 0.0.0.0:4800
+          env:
+            # Backup commands keep large indexes there.
+            - {name: TMPDIR, value: /var/lib/bftfs}
           ports:
             - {name: quic, protocol: UDP, containerPort: 4800, hostPort: 4800}
-            - {name: http, containerPort: 4880}
           # A day for the operator, and for the replica to open its data.
           startupProbe:
             exec:
@@ -57,16 +58,24 @@ spec:
             timeoutSeconds: 10
             failureThreshold: 6
           readinessProbe:
-            httpGet: {path: /readyz, port: 4880}
+            exec:
+              command:
+                - sh
+                - -c
+                - bftfs-node status --json --socket /var/lib/bftfs/data/status.sock |
+                  grep -q '"unready":null'
             timeoutSeconds: 10
           resources:
             requests:
               memory: 1Gi
           securityContext:
+            runAsNonRoot: true
             runAsUser: 900
             runAsGroup: 900
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
+            seccompProfile:
+              type: RuntimeDefault
             capabilities:
               drop: [ALL]
           volumeMounts:

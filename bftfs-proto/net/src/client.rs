@@ -25,7 +25,7 @@ use crate::clock::{Clock, nanos};
 use crate::cluster_file::{ClusterFile, ClusterFileError};
 use crate::counters::CounterReport;
 use crate::identity::{Identity, IdentityError};
-use crate::links::closed::{REVOKED, STRANGER, WRONG_ID};
+use crate::links::closed::{REVOKED, STRANGER, UNSENT, WRONG_ID};
 use crate::links::{Event, Events, Links, LinksError};
 use crate::version::OTHER_ID;
 
@@ -115,7 +115,7 @@ impl fmt::Display for Readiness {
         }
         write!(f, "; a quorum of {} is needed", self.quorum)?;
         let is_refusal =
-            |why: &str| [STRANGER, REVOKED, WRONG_ID].iter().any(|it| why.contains(it));
+            |why: &str| [STRANGER, REVOKED, WRONG_ID, UNSENT].iter().any(|it| why.contains(it));
         let is_unheard =
             self.answered.is_empty() && !self.missing.iter().any(|(_, why)| is_refusal(why));
         if is_unheard {

@@ -16,9 +16,11 @@ mod events;
 #[cfg(feature = "byzantine")]
 mod forged;
 mod mounts;
+mod ports;
 mod precedence;
 mod route;
 mod silence;
+mod socket;
 mod strangers;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -285,7 +287,8 @@ impl Links {
             let dialing = dial::keep_connected(shared.clone(), target, configs, route);
             tasks.push(tokio::spawn(dialing).abort_handle());
         }
-        if matches!(me, Principal::Replica(_)) {
+        if let Principal::Replica(me) = me {
+            tasks.push(tokio::spawn(dial::knock(shared.clone(), me)).abort_handle());
             tasks.push(tokio::spawn(accept::run(shared.clone())).abort_handle());
         }
         prime_allocator();

@@ -61,7 +61,7 @@ async fn serve(shared: Arc<Shared>, incoming: Incoming, mut slot: Slot) {
     }
     let quic = match connected.and_then(|quic| shared.check_version(quic)) {
         Ok(quic) => quic,
-        Err(reason) if shared.refusals.is_due() => {
+        Err(reason) if shared.refusals.is_due(LOG_INTERVAL) => {
             return warn!("refused a connection from {address}: {reason}");
         }
         Err(reason) => return debug!("refused a connection from {address}: {reason}"),
@@ -162,15 +162,14 @@ fn oldest_of_most(slots: impl Iterator<Item = (u64, IpAddr)>) -> Option<u64> {
     by_address.values().max_by_key(|ids| ids.len())?.first().copied()
 }
 
-/// Limits how often refused handshakes are logged, so that unauthenticated peers cannot fill the
-/// log.
+/// Limits how often something is logged, so that unauthenticated peers cannot fill the log.
 #[derive(Debug, Default)]
 pub(super) struct Throttle(Mutex<Option<Instant>>);
 
 impl Throttle {
-    fn is_due(&self) -> bool {
+    pub(super) fn is_due(&self, interval: Duration) -> bool {
         let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let due = last.is_none_or(|last| last.elapsed() >= LOG_INTERVAL);
+        let due = last.is_none_or(|last| last.elapsed() >= interval);
         if due {
             *last = Some(Instant::now());
         }

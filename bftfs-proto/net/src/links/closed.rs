@@ -3,7 +3,10 @@
 //! A refusal counts only from the key of a replica. A restarted replica tells no client that it is
 //! revoked until it has executed what it had voted for.
 
+use std::io;
+
 use quinn::{ConnectionError, TransportErrorCode};
+use rustix::io::Errno;
 
 use super::Code;
 use crate::version::OTHER_ID;
@@ -17,6 +20,24 @@ pub(crate) const STRANGER: &str =
 pub(crate) const REVOKED: &str = "it says that our key was revoked or replaced";
 /// What a replica advises a client whose MACs are wrong.
 pub(crate) const WRONG_ID: &str = "correct its id in the cluster file, or else in client.entry";
+/// How a reason begins that lies with the own kernel.
+pub(crate) const UNSENT: &str = "this machine cannot send to it";
+
+/// Explains to people why the kernel sends no packet.
+pub(super) fn unsent(error: &io::Error) -> String {
+    let cause = match Errno::from_io_error(error) {
+        Some(Errno::NETUNREACH | Errno::HOSTUNREACH | Errno::ADDRNOTAVAIL | Errno::AFNOSUPPORT) => {
+            "there is no route: check this machine's network or VPN, and that it has that version \
+             of IP"
+        }
+        Some(Errno::PERM | Errno::ACCESS) => {
+            "this machine's firewall or VPN forbids it: let UDP to that address out"
+        }
+        Some(Errno::MSGSIZE) => "the MTU of the interface is too small: raise it to 1228 or more",
+        _ => return format!("{UNSENT}: {error}"),
+    };
+    format!("{UNSENT}: {cause}")
+}
 
 /// Whether the peer reports that our access was revoked, either by closing a connection or by a TLS
 /// alert during the handshake (RFC 9001 section 4.8).

@@ -40,6 +40,8 @@ const REPLACEMENT_ATTEMPT: Duration = Duration::from_millis(500);
 const DETOUR: Duration = Duration::from_secs(30);
 /// How often the own certificate is read while one expires soon, and otherwise.
 const RENEWAL_CHECKS: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(3600)];
+/// How often a replica knocks, since a datagram may be lost.
+const KNOCKS: usize = 3;
 /// Why there is no link to a replica that came while this node slept.
 const UNKNOWN: &str = "its key is not in the cluster file, and nobody has shown yet how it came";
 
@@ -104,6 +106,21 @@ pub(super) async fn keep_connected(
     }
 }
 
+/// Tells the replicas that dial this one that it has started, so that their own ports stop resting.
+/// Later knocks would keep a stale entry alive in the NAT of a replica that is dialling.
+pub(super) async fn knock(shared: Arc<Shared>, me: ReplicaId) {
+    for _ in 0..KNOCKS {
+        let count = *shared.members.count().borrow();
+        for id in (0..).take(count).map(ReplicaId).filter(|id| *id > me) {
+            let is_missing = !shared.peers().replicas.contains_key(&id);
+            if let Some(address) = shared.members.address(id).filter(|_| is_missing) {
+                shared.endpoints.socket.knock(address).await;
+            }
+        }
+        sleep(PAUSE_MAX).await;
+    }
+}
+
 /// The replica to dial and the configuration for it.
 struct Dialler {
     shared: Arc<Shared>,
@@ -121,12 +138,7 @@ impl Dialler {
         patience: Duration,
     ) -> Result<quinn::Connection, String> {
         let name = replica_name(self.target);
-        let endpoint = self.shared.endpoints.towards(address).map_err(|error| error.to_string())?;
-        let connecting = endpoint.connect_with(config.clone(), address, &name);
-        let connecting = connecting.map_err(|error| error.to_string())?;
-        let quic =
-            timeout(patience, connecting).await.map_err(|_| "no answer over UDP".to_owned())?;
-        quic.map_err(|error| explain(&error))
+        self.shared.endpoints.connect(config.clone(), (address, &name), patience).await
     }
 
     async fn dial(

@@ -1,15 +1,20 @@
-//! The UDP socket and the parameters of QUIC.
+//! The UDP sockets and the parameters of QUIC.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
-use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
 use bftfs_proto::types::{Principal, ReplicaId};
 use quinn::{EndpointConfig, MtuDiscoveryConfig, TransportConfig, VarInt};
 use rustix::net::sockopt;
+use tokio::time::timeout;
 use tracing::warn;
 
+use super::closed::{explain, unsent};
+use super::ports::Port;
+use super::socket::{Notes, Socket};
 use super::{Code, LinksError};
 use crate::cluster_file::ClusterFile;
 use crate::hosts::Hosts;
@@ -38,16 +43,30 @@ const LOOPBACK_DATAGRAM_BYTES: u16 = 6000;
 const CONNECTION_ID_BYTES: usize = 8;
 /// Size of the kernel's socket buffers: one burst of bulk from every replica.
 const SOCKET_BYTES: usize = 4 << 20;
+/// Why an attempt has failed whose packets have left this machine.
+const NO_ANSWER: &str = "no answer over UDP";
 
 /// The sockets of a member.
 #[derive(Debug)]
 pub(super) struct Endpoints {
     /// A replica listens here.
     pub(super) own: quinn::Endpoint,
-    is_ipv4: bool,
-    /// For dialling replicas of the other address family, once there is one.
-    other: OnceLock<quinn::Endpoint>,
+    /// The socket of `own`, and its address.
+    pub(super) socket: Arc<Socket>,
+    address: SocketAddr,
+    fresh: Arc<Fresh>,
+    notes: Arc<Notes>,
     config: EndpointConfig,
+}
+
+/// The endpoints that have one connection each, by their addresses.
+#[derive(Debug, Default)]
+struct Fresh(Mutex<BTreeMap<SocketAddr, quinn::Endpoint>>);
+
+impl Fresh {
+    fn all(&self) -> MutexGuard<'_, BTreeMap<SocketAddr, quinn::Endpoint>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 impl Endpoints {
@@ -84,32 +103,67 @@ impl Endpoints {
             // Never fails: the size is within what QUIC allows.
             let _ = config.max_udp_payload_size(LOOPBACK_DATAGRAM_BYTES);
         }
-        let is_ipv4 = socket.local_addr().is_ok_and(|local| local.is_ipv4());
-        let own = endpoint(&config, server, socket)?;
-        Ok(Self { own, is_ipv4, other: OnceLock::new(), config })
+        let address = socket.local_addr().unwrap_or_else(|_| any_address(true, 0));
+        let notes = Arc::default();
+        let (own, socket) = endpoint(&config, server, socket, &notes)
+            .map_err(|error| LinksError::Bind { address, error })?;
+        Ok(Self { own, socket, address, fresh: Arc::default(), notes, config })
     }
 
-    /// The endpoint from which this address is dialled.
-    pub(super) fn towards(&self, address: SocketAddr) -> Result<&quinn::Endpoint, LinksError> {
-        if address.is_ipv4() == self.is_ipv4 {
-            return Ok(&self.own);
-        }
-        if let Some(other) = self.other.get() {
-            return Ok(other);
-        }
-        let socket = bind(any_address(address.is_ipv4(), 0))?;
+    /// Makes a handshake from the port whose turn it is. The error is the reason, for people.
+    pub(super) async fn connect(
+        &self,
+        config: quinn::ClientConfig,
+        (to, name): (SocketAddr, &str),
+        patience: Duration,
+    ) -> Result<quinn::Connection, String> {
+        let port = self.notes.ports().begin(to, Instant::now());
+        let connecting = if port == Port::Own && to.is_ipv4() == self.address.is_ipv4() {
+            self.own.connect_with(config, to, name).map_err(io::Error::other)
+        } else {
+            self.connect_afresh(config, to, name)
+        };
+        let Ok(answer) = timeout(patience, connecting.map_err(|error| unsent(&error))?).await
+        else {
+            let refusal = self.notes.ports().miss(to, port, Instant::now());
+            return Err(refusal.map_or_else(|| NO_ANSWER.into(), |errno| unsent(&errno.into())));
+        };
+        self.notes.ports().answer(to, port, Instant::now());
+        answer.map_err(|error| explain(&error))
+    }
+
+    /// Dials from a new socket, which is closed with its connection.
+    fn connect_afresh(
+        &self,
+        config: quinn::ClientConfig,
+        to: SocketAddr,
+        name: &str,
+    ) -> io::Result<quinn::Connecting> {
+        // Peers and firewalls know a replica by its IP address.
+        let mut from = Some(self.address)
+            .filter(|own| own.is_ipv4() == to.is_ipv4())
+            .unwrap_or_else(|| any_address(to.is_ipv4(), 0));
+        from.set_port(0);
+        let socket = UdpSocket::bind(from)?;
         enlarge_buffers(&socket);
-        let other = endpoint(&self.config, None, socket)?;
-        Ok(self.other.get_or_init(|| other))
+        let (endpoint, _) = endpoint(&self.config, None, socket, &self.notes)?;
+        let (from, fresh) = (endpoint.local_addr()?, self.fresh.clone());
+        let connecting = endpoint.connect_with(config, to, name).map_err(io::Error::other)?;
+        fresh.all().insert(from, endpoint.clone());
+        tokio::spawn(async move {
+            endpoint.wait_idle().await;
+            fresh.all().remove(&from);
+        });
+        Ok(connecting)
     }
 
     /// Closes all connections and notifies the peers.
     pub(super) async fn close(&self) {
-        let all: Vec<_> = [&self.own].into_iter().chain(self.other.get()).collect();
+        let all: Vec<_> = self.fresh.all().values().chain([&self.own]).cloned().collect();
         all.iter().for_each(|each| each.close(Code::Shutdown.into(), b"shutting down"));
         for each in all {
             // A peer that does not answer will notice by its idle timeout.
-            let _ = tokio::time::timeout(CLOSE_WAIT, each.wait_idle()).await;
+            let _ = timeout(CLOSE_WAIT, each.wait_idle()).await;
         }
     }
 }
@@ -150,10 +204,12 @@ fn endpoint(
     config: &EndpointConfig,
     server: Option<quinn::ServerConfig>,
     socket: UdpSocket,
-) -> Result<quinn::Endpoint, LinksError> {
-    let address = socket.local_addr().unwrap_or_else(|_| any_address(true, 0));
-    let made = quinn::Endpoint::new(config.clone(), server, socket, Arc::new(quinn::TokioRuntime));
-    made.map_err(|error| LinksError::Bind { address, error })
+    notes: &Arc<Notes>,
+) -> io::Result<(quinn::Endpoint, Arc<Socket>)> {
+    let (socket, runtime) = (Socket::new(socket, notes.clone())?, Arc::new(quinn::TokioRuntime));
+    let made =
+        quinn::Endpoint::new_with_abstract_socket(config.clone(), server, socket.clone(), runtime);
+    Ok((made?, socket))
 }
 
 /// Returns the configuration for dialling `target`.

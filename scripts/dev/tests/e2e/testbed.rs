@@ -1,5 +1,7 @@
 //! What needs hosts of their own: host names, and links that are cut.
 
+mod kernel;
+
 use std::fs;
 use std::num::NonZeroU64;
 use std::path::Path;
