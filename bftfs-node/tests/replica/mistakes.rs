@@ -205,7 +205,7 @@ fn root_does_not_run_the_replica_of_another_user() {
     let child = cluster.replicas[0].insert(child);
     assert!(bftfs_dev::wait_until(PATIENCE, || child.try_wait().unwrap().is_some()), "it runs");
     assert_eq!(child.wait().unwrap().code(), Some(1));
-    assert!(std::fs::read_to_string(cluster.log(0)).unwrap().contains("belongs to user 900"));
+    assert!(fs::read_to_string(cluster.log(0)).unwrap().contains("belongs to user 900"));
 }
 
 /// Admits carol as an administrator with the id 3. Returns her cluster file.

@@ -1,4 +1,4 @@
-//! Times and sizes. What release 0.3.0 took at a place means the same there for good.
+//! Times and sizes, as people write them.
 
 use std::fs;
 
@@ -54,21 +54,23 @@ fn released_times_keep_their_meaning() {
             assert_eq!(kind.parse(&format!("3{name} 1 000 {name}")), Ok(unit * 1003), "{name}");
         }
     }
-    for line in [
-        "admin list --timeout",
-        "backup --to a --patience",
-        "refresh --dir a --run b --older-than",
-        "refresh --dir a --run b --patience",
-    ] {
+    for line in
+        ["admin list --timeout", "backup --to a --patience", "refresh --dir a --run b --patience"]
+    {
         for (text, secs) in
             [("30", 30), ("2.0", 2), ("1.5m", 90), ("1M", 2_630_016), ("1y", 31_557_600)]
         {
             assert_eq!(value(line, text), Some(Duration::from_secs(secs)), "{line} {text}");
         }
     }
-    for (text, is_taken) in [("0", true), ("6m", true), ("6M", true), ("30", false)] {
-        let line = ["bftfs-node", "backup", "prune", "a", "--keep-within", text];
-        assert_eq!(bftfs_node::cli::command().try_get_matches_from(line).is_ok(), is_taken);
+}
+
+#[test]
+fn an_age_beyond_which_something_is_destroyed_is_never_taken_for_less_than_was_meant() {
+    for line in ["backup prune a --keep-within", "refresh --dir a --run b --older-than"] {
+        let seconds = |text| value(line, text).map(|age: Duration| age.as_secs());
+        assert_eq!(["1m", "1M", "1h30m", "30"].map(seconds), [None; 4], "{line}");
+        assert_eq!(["0", "1min", "1month"].map(seconds), [0, 60, 31 * DAY].map(Some), "{line}");
     }
 }
 

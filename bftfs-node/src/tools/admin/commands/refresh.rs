@@ -29,7 +29,7 @@ use bftfs_certs::{
 };
 use bftfs_net::ClusterFile;
 use bftfs_net::identity::Certificate;
-use bftfs_net::input::{parse_days, parse_duration};
+use bftfs_net::input::{TimeKind, parse_days, parse_duration};
 use bftfs_proto::auth::PublicKey;
 use bftfs_proto::message::{ColdObjects, Condition};
 use bftfs_proto::types::ReplicaId;
@@ -73,7 +73,8 @@ pub(crate) struct Refresh {
     run: PathBuf,
     /// Leave out replicas whose certificates are younger than this, so that an interrupted round
     /// goes on where it stopped. For a regular round, give an hour less than its period
-    #[arg(long, value_name = "AGE", default_value = "23h", value_parser = parse_duration)]
+    #[arg(long, value_name = "AGE", default_value = "23h")]
+    #[arg(value_parser = |text: &str| TimeKind::Period.parse(text))]
     older_than: Duration,
     /// Refresh at most so many replicas, and leave the others to later runs
     #[arg(long, value_name = "N")]

@@ -64,6 +64,8 @@ fn damage_ends_the_pause() {
     let mut rig = filled(dir.path());
     assert!(passes(&rig, 0..2).is_empty());
     fs::remove_file(rig.bucket.objects().keys().next().unwrap()).unwrap();
-    (0..3).for_each(|_| rig.round());
+    for _ in 0..3 {
+        rig.round();
+    }
     assert_eq!(passes(&rig, 2..3), [2]);
 }
