@@ -20,6 +20,8 @@ pub(super) struct BucketFolder {
     name: String,
     /// The last listing, with this command's changes since.
     known: Mutex<BTreeMap<String, Stamp>>,
+    /// The uploads for which there is only the server's answer, with their sizes.
+    unconfirmed: Mutex<BTreeMap<String, u64>>,
     ahead: Mutex<Ahead>,
     /// Only for packs, in a command that writes.
     doomed: Option<DoomedPacks>,
@@ -27,11 +29,27 @@ pub(super) struct BucketFolder {
 
 impl BucketFolder {
     pub(super) fn new(lock: Arc<Lock>, name: String, doomed: Option<DoomedPacks>) -> Arc<Self> {
-        Arc::new(Self { lock, name, known: Mutex::default(), ahead: Mutex::default(), doomed })
+        let (known, unconfirmed, ahead) = Default::default();
+        Arc::new(Self { lock, name, known, unconfirmed, ahead, doomed })
     }
 
     fn object(&self, name: &str) -> String {
         format!("{}/{name}", self.name)
+    }
+
+    /// Reads the last byte of each new object. A listing may take hundreds of requests.
+    fn confirm_uploads(&self) -> io::Result<()> {
+        let mut unconfirmed = self.unconfirmed.lock();
+        for (name, &size) in unconfirmed.iter().filter(|(_, size)| **size > 0) {
+            self.lock.bucket.get(&self.object(name), &(size - 1..size)).map_err(|why| {
+                io::Error::other(format!(
+                    "cannot find {} after it was uploaded, so no more packs are removed: {why}",
+                    self.shown(name)
+                ))
+            })?;
+        }
+        unconfirmed.clear();
+        Ok(())
     }
 }
 
@@ -86,12 +104,15 @@ impl FolderCalls for BucketFolder {
     fn remove(&self, name: &str) -> io::Result<()> {
         let key = self.object(name);
         self.known.lock().remove(name);
+        self.unconfirmed.lock().remove(name);
         let delete = || self.lock.bucket.objects.delete(&key);
         self.lock.change(("delete", &key), delete).map_err(io::Error::other)
     }
 
     fn remove_pack(&self, pack: &str, files: &[String]) -> io::Result<()> {
         let doomed = self.doomed.as_ref().expect("only a command that writes removes packs");
+        // They may have the only other copies of its blocks.
+        self.confirm_uploads()?;
         for file in files {
             self.known.lock().remove(file);
         }
@@ -160,6 +181,7 @@ impl NewFile for Upload {
         let put = || folder.lock.bucket.objects.put(&key, bytes.clone());
         folder.lock.change(("write", &key), put).map_err(io::Error::other)?;
         folder.known.lock().insert(name.to_owned(), (bytes.len() as u64, 0, 0));
+        folder.unconfirmed.lock().insert(name.to_owned(), bytes.len() as u64);
         folder.ahead.lock().forget(name);
         Ok(())
     }

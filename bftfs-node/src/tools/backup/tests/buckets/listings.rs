@@ -1,4 +1,4 @@
-//! A listing that is well-formed, and leaves out backups.
+//! False answers: a listing without backups, an upload that stores nothing.
 
 use parking_lot::Mutex;
 
@@ -27,4 +27,29 @@ fn prune_removes_nothing_that_a_backup_needs_which_one_listing_has_left_out() {
         assert_intact(&world, &bucket, step);
     }
     assert!(refusals > 0);
+}
+
+#[test]
+fn prune_removes_no_pack_in_favour_of_one_that_the_server_has_only_acknowledged() {
+    for (world, bucket, _) in scenes() {
+        let mut refusals = 0;
+        for step in 0..Job::Prune.steps(&bucket) {
+            let bucket = bucket.copy();
+            let (same, before) = (bucket.clone(), Mutex::new(Vec::new()));
+            let pruned = Job::Prune.run_with(&bucket, move |at, _| {
+                let packs = same.keys("packs/");
+                if at == step + 1 {
+                    for new in packs.iter().filter(|key| !before.lock().contains(*key)) {
+                        same.objects.lock().remove(new);
+                    }
+                }
+                *before.lock() = packs;
+                None
+            });
+            refusals += usize::from(pruned.is_err_and(|why| why.to_string().contains("uploaded")));
+            let found = verify(&bucket.open(Access::List).unwrap(), &world.first, None).unwrap();
+            assert!(found.backups.iter().all(|it| it.error.is_none()), "step {step}: {found:?}");
+        }
+        assert!(refusals > 0);
+    }
 }
