@@ -52,6 +52,7 @@ pub fn run(paths: &Paths, id: ReplicaId, options: RunOptions) -> anyhow::Result<
     let socket = options.status_socket.unwrap_or_else(|| paths.data.join("status.sock"));
     let organisations = options.organisation.into_iter().collect();
     let reception = Reception { socket, http: options.http, organisations };
+    // bftfs-backup.service waits while the status ends so.
     let status = format!("replica {id} opens its store, and does not answer yet");
     let node = while_starting(&status, || Node::open(paths, id, &options.storage))??;
     let node = Node { reserve_bytes: options.reserve, ..node };

@@ -118,8 +118,8 @@ enum Command {
     Unlock {
         /// The file with the settings of the bucket
         file: PathBuf,
-        /// Remove these locks. Their commands must have ended: a paused `prune` that goes on
-        /// without its lock can damage backups
+        /// Remove these locks. If one is of another machine, first make sure there that its command
+        /// has ended
         #[arg(value_name = "LOCK")]
         names: Vec<String>,
         /// Print one line of JSON

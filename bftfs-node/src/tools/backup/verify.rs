@@ -26,7 +26,7 @@ pub(super) struct Verified {
     pub(super) backups: Vec<Verdict>,
     /// Damage to files, whether or not a backup needs them.
     pub(super) damages: Vec<String>,
-    /// Files that the place has refused. They may be intact.
+    /// Files that the place has refused, and newer backups of another key. They may be intact.
     pub(super) unchecked: Vec<String>,
 }
 
@@ -77,6 +77,7 @@ pub(super) fn verify(
         Some(_) => (vec![chosen], None),
         None => {
             dir.drop_leftovers(&mut names, Some(&packs))?;
+            found.unchecked.extend(dir.check_sees_newest().err().map(|why| why.to_string()));
             check_files(dir, &names, &mut found);
             (names, Some(read_all(&packs, &mut found)?))
         }

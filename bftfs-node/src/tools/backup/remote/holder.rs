@@ -30,11 +30,11 @@ pub(super) fn is_shared(name: &str) -> bool {
     matches!(name.split('_').next(), Some("read" | "backup"))
 }
 
-/// Whether the kernel says that the process of a lock has ended.
-pub(super) fn has_ended(name: &str) -> bool {
-    let [_, _, _, pid, of, _] = name.split('_').collect::<Vec<_>>()[..] else { return false };
-    let pid = pid.parse().ok().filter(|pid| *pid > 0).and_then(Pid::from_raw);
-    scope().is_some_and(|own| own == of) && pid.map(test_kill_process) == Some(Err(Errno::SRCH))
+/// Whether the process of a lock runs, if this machine's kernel can tell.
+pub(super) fn is_running(name: &str) -> Option<bool> {
+    let [_, _, _, pid, of, _] = name.split('_').collect::<Vec<_>>()[..] else { return None };
+    let pid = pid.parse().ok().filter(|pid| *pid > 0).and_then(Pid::from_raw)?;
+    (scope()? == of).then(|| test_kill_process(pid) != Err(Errno::SRCH))
 }
 
 fn host() -> String {

@@ -83,7 +83,7 @@ impl Lock {
              there: use a server with consistent listings"
         );
         for other in others.into_keys() {
-            if holder::has_ended(&other) {
+            if holder::is_running(&other) == Some(false) {
                 self.release(&mut Some(other));
             } else if !(holder::is_shared(&name) && holder::is_shared(&other)) {
                 return Ok(Some(other));
@@ -163,6 +163,9 @@ pub(super) fn remove(bucket: &Retrying, names: &[String]) -> anyhow::Result<Vec<
     if let Some(name) = names.iter().find(|name| !locks.contains_key(*name)) {
         let bucket = bucket.objects.shown();
         bail!("there is no lock {name:?} in {bucket}: give no name to see the locks");
+    }
+    if let Some(name) = names.iter().find(|name| holder::is_running(name) == Some(true)) {
+        bail!("the process of the lock {name:?} still runs on this machine: end it, or let it end");
     }
     names.iter().try_for_each(|name| delete(bucket, name))?;
     Ok(locks.into_keys().filter(|lock| !names.contains(lock)).collect())
