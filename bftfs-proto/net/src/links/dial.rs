@@ -20,7 +20,6 @@ use super::{Code, Event, Shared, silence, strangers};
 use crate::clock::nanos;
 use crate::identity::{Certificate, RENEWAL_DAYS, Validity};
 use crate::reread::Reread;
-use crate::tls::replica_name;
 
 /// The pause after the first failure; it doubles up to [`PAUSE_MAX`].
 const PAUSE: Duration = Duration::from_millis(50);
@@ -137,8 +136,7 @@ impl Dialler {
         address: SocketAddr,
         patience: Duration,
     ) -> Result<quinn::Connection, String> {
-        let name = replica_name(self.target);
-        self.shared.endpoints.connect(config.clone(), (address, &name), patience).await
+        self.shared.endpoints.connect(config.clone(), (address, self.target), patience).await
     }
 
     async fn dial(

@@ -19,7 +19,7 @@ use super::{Code, LinksError};
 use crate::cluster_file::ClusterFile;
 use crate::hosts::Hosts;
 use crate::identity::Identity;
-use crate::tls::Trust;
+use crate::tls::{Trust, replica_name};
 
 /// Interval of keep-alive packets on an idle connection.
 const KEEP_ALIVE: Duration = Duration::from_secs(2);
@@ -114,10 +114,10 @@ impl Endpoints {
     pub(super) async fn connect(
         &self,
         config: quinn::ClientConfig,
-        (to, name): (SocketAddr, &str),
+        (to, id): (SocketAddr, ReplicaId),
         patience: Duration,
     ) -> Result<quinn::Connection, String> {
-        let port = self.notes.ports().begin(to, Instant::now());
+        let (port, name) = (self.notes.ports().begin(to, Instant::now()), &replica_name(id));
         let connecting = if port == Port::Own && to.is_ipv4() == self.address.is_ipv4() {
             self.own.connect_with(config, to, name).map_err(io::Error::other)
         } else {
@@ -125,7 +125,7 @@ impl Endpoints {
         };
         let Ok(answer) = timeout(patience, connecting.map_err(|error| unsent(&error))?).await
         else {
-            let refusal = self.notes.ports().miss(to, port, Instant::now());
+            let refusal = self.notes.ports().miss((to, id), port, Instant::now());
             return Err(refusal.map_or_else(|| NO_ANSWER.into(), |errno| unsent(&errno.into())));
         };
         self.notes.ports().answer(to, port, Instant::now());

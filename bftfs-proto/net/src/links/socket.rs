@@ -155,6 +155,8 @@ impl fmt::Debug for Writable {
 
 #[cfg(test)]
 mod tests {
+    use bftfs_proto::types::ReplicaId;
+
     use super::*;
     use crate::links::ports::Port;
 
@@ -163,7 +165,7 @@ mod tests {
         let bind = || std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
         let [dialler, starter] = [(); 2].map(|()| Socket::new(bind(), Arc::default()).unwrap());
         let (address, later) = (starter.local_addr().unwrap(), Instant::now() + 60 * LOG_INTERVAL);
-        dialler.notes.ports().miss(address, Port::Own, later);
+        dialler.notes.ports().miss((address, ReplicaId(0)), Port::Own, later);
         assert_eq!(dialler.notes.ports().begin(address, Instant::now()), Port::Fresh);
         starter.knock(dialler.local_addr().unwrap()).await;
         let (mut buffer, mut meta) = ([0; 8], [RecvMeta::default()]);

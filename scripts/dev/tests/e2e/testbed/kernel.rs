@@ -14,8 +14,8 @@ const FIREWALL: &str = "nft 'table ip wall { chain arriving {
     iifname eth0 ip saddr 192.0.2.10-192.0.2.13 udp sport != 4800 drop
     iifname eth0 ip saddr 192.0.2.10-192.0.2.13 udp dport != 4800 drop
 }; }'";
-/// Spares the test two minutes. A dialler that never rests still keeps such entries alive.
-const SHORT_ENTRIES: &str = "echo 3 | tee /proc/sys/net/netfilter/nf_conntrack_udp_timeout*";
+/// Spares the test the long rests. A dialler that never rests still keeps such entries alive.
+const SHORT_ENTRIES: &str = "echo 2 | tee /proc/sys/net/netfilter/nf_conntrack_udp_timeout*";
 
 /// Replica 0 only accepts links, and replica 3 dials the others. Each gets a container and then
 /// another, in which the other replicas and both mounts must reach it.
