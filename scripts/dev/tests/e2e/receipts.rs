@@ -229,6 +229,11 @@ fn the_job_fails_until_a_refused_name_has_its_receipt() {
         admin snapshot take first
         fails 'raise --max-bytes' admin receipt first t --each --out old --max-bytes 1K
         fails $day/big each old 1K; [[ -z $(ls old/$day) ]]
+        # Receipts that nobody has signed, and a schedule that takes no more snapshots.
+        ssh-keygen -q -t ed25519 -N '' -f key
+        fails 'not signed by east' each r '1M --sign key --signer east'
+        admin snapshot unschedule day; fails 'has ended' each r 1M
+        fails 'no path leads through' admin receipt first t/.snapshots/day --out fake
         "#,
     );
 }

@@ -9,6 +9,7 @@ use clap::Args;
 use indicatif::ProgressBar;
 use serde_json::json;
 
+use super::guard::is_restore;
 use crate::tools::admin::connection::Session;
 use crate::tools::admin::connection::past::{
     Names, Past, Pending, UNEXPECTED, absent, directory, refuse_link,
@@ -27,7 +28,7 @@ pub(super) struct Diff {
     #[arg(default_value = "/", value_parser = Names::parser())]
     path: Names,
     /// Also compare the bytes and extended attributes of files that seem unchanged. This is slow,
-    /// and needed only across a restore, or if the cluster has reached level 4 since OLD
+    /// and the default across a restore and below level 4. Give it if OLD is from below level 4
     #[arg(long)]
     contents: bool,
 }
@@ -47,7 +48,8 @@ pub(super) fn diff(session: &Session, diff: &Diff, as_json: bool) -> anyhow::Res
         return Err(absent(&diff.path, "either snapshot"));
     }
     // Below level 4, a faulty client can change a file and keep its attributes.
-    let compares_contents = diff.contents || session.retention()?.is_none();
+    let compares_contents =
+        diff.contents || session.retention()?.is_none() || is_restored_between(both)?;
     let is_tree = tops.iter().flatten().any(|top| directory(top).is_some());
     if let [Some(old), Some(new)] = &tops
         && old.kind == new.kind
@@ -77,6 +79,15 @@ pub(super) fn diff(session: &Session, diff: &Diff, as_json: bool) -> anyhow::Res
         Err(error) if error.downcast_ref().is_some_and(is_unread) => Ok(()),
         other => other,
     }
+}
+
+/// Across a restore, equal attributes prove nothing. The log has the time of the backup.
+pub(super) fn is_restored_between(both: [Past<'_>; 2]) -> anyhow::Result<bool> {
+    let [old, new] = both.map(|past| past.snapshot);
+    let between = old.time.min(new.time)..=old.time.max(new.time);
+    let (_, log) = both[0].session.read_log(0)?.unwrap_or_default();
+    Ok((old.number < new.number) != (old.time < new.time)
+        || log.iter().any(|it| is_restore(&it.change) && between.contains(&it.time)))
 }
 
 /// Prints changes as they are found, so that their number takes no memory.

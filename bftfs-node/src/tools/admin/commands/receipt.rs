@@ -145,6 +145,10 @@ fn latest_receipts(
         }
     }
     ensure!(failed == 0, "{failed} of the receipts could not be made");
+    ensure!(
+        history.schedules.iter().any(|it| it.name == *schedule),
+        "the schedule {schedule:?} has ended, so newer files get no receipts: name another"
+    );
     Ok(())
 }
 

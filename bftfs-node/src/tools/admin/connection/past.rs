@@ -36,6 +36,11 @@ impl Names {
             !path.is_empty() && !names.contains(&&b".."[..]),
             "give a path from the root of the file system, without `..`, like /audit/cases/17"
         );
+        // A real entry of this name may be a client's fake of a snapshot.
+        ensure!(
+            !names.contains(&&b".snapshots"[..]),
+            "no path leads through .snapshots: name the snapshot, and give the path within it"
+        );
         Ok(Self(names.into_iter().map(Bytes::copy_from_slice).collect()))
     }
 

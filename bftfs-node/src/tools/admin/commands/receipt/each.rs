@@ -15,8 +15,7 @@ use bytes::Bytes;
 
 use super::reading::Refused;
 use super::{Receipt, STATEMENT, cannot_write, publish, shown_path};
-use crate::tools::admin::commands::diff::{compare, has_same_contents};
-use crate::tools::admin::commands::guard::is_restore;
+use crate::tools::admin::commands::diff::{compare, has_same_contents, is_restored_between};
 use crate::tools::admin::connection::past::{Names, Past, directory};
 use crate::tools::admin::connection::walk::{PATH_BYTES_MAX, Tree, Visit, Walk};
 use crate::tools::admin::wording::runs::exact_date;
@@ -53,7 +52,9 @@ impl Each<'_> {
     pub(super) fn make(&self, as_json: bool) -> anyhow::Result<()> {
         let Self { receipt, past, age, .. } = *self;
         let list = self.list(age.map_or(ALL, |_| CHANGED), past.snapshot);
-        let (out, done) = (receipt.out.join(&past.snapshot.name), list.join("done"));
+        let out = receipt.out.join(&past.snapshot.name);
+        // An earlier run may not have signed.
+        let done = list.join("done").join(receipt.signer.as_deref().unwrap_or_default());
         if out.join(STATEMENT).is_file() {
             // It was made without `--each`, and has all names.
             return receipt.check_earlier(&receipt.path, &out);
@@ -127,7 +128,7 @@ impl Each<'_> {
     /// The snapshot to compare with. Without one, all names get receipts.
     fn base(&self) -> anyhow::Result<Option<Past<'_>>> {
         let Some(age) = self.age else { return Ok(None) };
-        let Past { session, snapshot: new } = self.past;
+        let session = self.past.session;
         ensure!(session.retention()?.is_some(), "--each with --latest needs a cluster of level 4");
         let has_all = |it: &&SnapshotInfo| {
             let (list, head) = (self.list(ALL, it), [self.head(it), vec![0]].concat());
@@ -148,12 +149,8 @@ impl Each<'_> {
             );
             return Ok(None);
         };
-        // Across a restore, equal attributes prove nothing. The log has the time of the backup.
-        let between = old.time.min(new.time)..=old.time.max(new.time);
-        let (_, log) = session.read_log(0)?.unwrap_or_default();
-        let is_restored = (old.number < new.number) != (old.time < new.time)
-            || log.iter().any(|it| is_restore(&it.change) && between.contains(&it.time));
-        Ok((!is_restored).then_some(Past { session, snapshot: old }))
+        let old = Past { session, snapshot: old };
+        Ok((!is_restored_between([old, self.past])?).then_some(old))
     }
 
     /// Those that need a receipt, the smallest first, so that huge files keep no others waiting.
