@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bftfs_net::cluster_file::is_client_name;
-use bftfs_net::identity::{Certificate, parse_key};
+use bftfs_net::identity::{Certificate, load_chain, parse_key};
 use bftfs_proto::auth::{PublicKey, Signer};
 use bftfs_proto::types::{ClientId, ReplicaId};
 use ed25519_dalek::pkcs8::spki::der::pem::LineEnding;
@@ -260,8 +260,8 @@ impl Authority {
     /// # Errors
     /// If its certificate or key cannot be read.
     pub fn load(dir: &Path, cluster: &str) -> Result<Self, CertsError> {
-        let certificate = files::read(&dir.join(CA_CERTIFICATE))?;
-        let issuer = Issuer::from_ca_cert_pem(&certificate, Key::load(&dir.join(CA_KEY))?.pair);
+        let newest = &load_chain(&dir.join(CA_CERTIFICATE))?[0];
+        let issuer = Issuer::from_ca_cert_der(newest, Key::load(&dir.join(CA_KEY))?.pair);
         let of = format!("the CA of {cluster}");
         Ok(Self { issuer: issuer.map_err(|error| CertsError::Certificate { of, error })? })
     }

@@ -30,7 +30,7 @@ use bftfs_net::cluster_file::{
     ClientMember, ClusterFile, ReplicaMember, client_entry, is_client_name,
 };
 use bftfs_net::hosts::Hosts;
-use bftfs_net::identity::{Certificate, dns_names};
+use bftfs_net::identity::{Certificate, dns_names, is_signed_by};
 use bftfs_proto::Digest;
 use bftfs_proto::auth::{PublicKey, Signer};
 use bftfs_proto::level::{Feature, LEVEL, LEVEL_MIN, cluster_id, first_level};
@@ -210,6 +210,23 @@ pub fn new_ca(dir: &Path) -> Result<(), CertsError> {
     let _lock = files::lock(dir)?;
     Authority::replace(dir, &load_owned(dir)?.name)?;
     publish_ca(dir)
+}
+
+/// Fails if the end of the old CA would cut off a member in `dir`.
+///
+/// # Errors
+/// Also if a certificate cannot be read.
+pub fn check_renewed(dir: &Path) -> Result<(), CertsError> {
+    let newest = Certificate::load(&dir.join(authority::CA_CERTIFICATE))?.key;
+    for member in subjects(dir)? {
+        let (path, _) = leaf_paths(dir, &member);
+        if !is_signed_by(&path, &newest)? {
+            let why = "is of the old CA: run `bftfs-certs renew`, and install the certificates \
+                       first. If that member has left, remove its directory";
+            return Err(CertsError::unusable(&path, why));
+        }
+    }
+    Ok(())
 }
 
 /// Ends the trust in the old CA.

@@ -12,11 +12,11 @@ use std::sync::atomic::AtomicBool;
 use anyhow::{Context as _, bail};
 use bftfs_certs::restoring::NewKeys;
 use bftfs_certs::{
-    ClusterPlan, Subject, add_client, cluster_path, finish_new_ca, former_cluster_path,
-    init_with_hosts, leaf_paths, make_client, metadata_bound, new_ca, renew, renew_id,
-    renew_id_at_level, replace_key, replace_replica, subjects,
+    ClusterPlan, Subject, add_client, check_renewed, cluster_path, finish_new_ca,
+    former_cluster_path, init_with_hosts, leaf_paths, make_client, metadata_bound, new_ca, renew,
+    renew_id, renew_id_at_level, replace_key, replace_replica, subjects,
 };
-use bftfs_net::cluster_file::{ClusterFile, Durability, parse_bytes};
+use bftfs_net::cluster_file::{ClusterFile, Durability};
 use bftfs_net::dir_option;
 use bftfs_net::hosts::{Hosts, Machine, Place};
 use bftfs_net::identity::Certificate;
@@ -77,7 +77,7 @@ enum Command {
         days: u32,
         /// Maximum size of all files, such as 200M or 1T. Each replica's disk needs twice as much
         /// and 1G, because replaced data is removed later
-        #[arg(long, default_value = "1T", value_parser = parse_bytes)]
+        #[arg(long, default_value = "1T", value_parser = bftfs_net::input::parse_quota)]
         capacity: u64,
         /// Maximum number of files
         #[arg(long, default_value = "16M", value_parser = parse_count)]
@@ -85,7 +85,7 @@ enum Command {
         /// Maximum size of metadata: names, attributes and other records. They take up to three
         /// times as much of each replica's disk, and with release 0.2.0 of its memory [default:
         /// derived from capacity and inodes, 12G with their defaults; 1G below level 3]
-        #[arg(long, value_parser = parse_bytes)]
+        #[arg(long, value_parser = bftfs_net::input::parse_quota)]
         memory: Option<u64>,
         /// The level at which the cluster begins. Programs of a lower one cannot take part
         #[arg(long, default_value_t = LEVEL)]
@@ -358,7 +358,7 @@ fn follow(dir: &Path, restored: &Path, fingerprint: Option<&str>) -> anyhow::Res
 
 fn replace_ca(dir: &Path, finish: bool) -> anyhow::Result<()> {
     if finish {
-        finish_new_ca(dir).context("the old CA stays trusted")?;
+        check_renewed(dir).and_then(|()| finish_new_ca(dir)).context("the old CA stays trusted")?;
         println!("{}/ca.crt trusts only the new CA: copy it to every machine", dir.display());
     } else {
         new_ca(dir).context("the cluster keeps its CA")?;

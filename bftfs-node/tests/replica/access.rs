@@ -62,6 +62,7 @@ fn a_client_is_admitted_only_with_a_rule_and_its_own_certificate() {
         (format!("set alice {carol}"), 1, "not of the client \"alice\""),
         (format!("add carol {carol} --subtree / --uids 7 --gids 1,000"), 2, "write 1000"),
         ("set alice --uids 100,000-165,535".into(), 2, "write 100000-165535"),
+        ("capacity --bytes 200".into(), 2, "give a unit"),
         ("retain audit --for 1d --owner 0100:0".into(), 2, "without leading zeros"),
     ] {
         has(&run(cluster, "admin", &line, status).1, &[words]);

@@ -121,17 +121,17 @@ fn a_likely_slip_is_named_with_a_command_that_undoes_it() {
         assert_eq!(slip(line), "", "{line}");
     }
     for (line, words) in [
-        ("capacity --memory 100", "means bytes"),
+        ("capacity --memory 100B", "no room"),
         ("capacity --inodes 1", "no room"),
         ("retain Audit --for forever", "does not change \"/audit\""),
         ("retain audit --for 7d", "not 7y"),
         ("snapshot schedule dialy --every 1d --keep 2d", "beside \"daily\""),
+        ("snapshot schedule daily --every 2d --keep 1h", "--every 1d --keep 1d"),
     ] {
         let warned = slip(line);
         has(&warned, &[words]);
         assert_eq!(slip(suggested(&warned)), "", "{warned}");
     }
-    has(&run(cluster, "admin", "snapshot schedule s --every 2d --keep 1h", 1).1, &["at least 2d"]);
     has(&run(cluster, "admin", "reserve audit --bytes 100", 2).1, &["like 100M, or 100B"]);
     assert_eq!(slip("reserve audit --bytes 8M"), "");
     has(&slip("capacity --bytes 4M"), &["8.00 MiB reserved", "no room"]);

@@ -85,7 +85,8 @@ fn released_sizes_keep_their_meaning() {
         ("admin capacity --inodes", 1),
         ("admin capacity --memory", 1),
     ] {
-        for (text, bytes) in RELEASED_SIZES.into_iter().chain([("200", 200 * unit)]) {
+        let bare = if unit == 1 { ("2000000", 2_000_000) } else { ("200", 200 * unit) };
+        for (text, bytes) in RELEASED_SIZES.into_iter().chain([bare]) {
             assert_eq!(value(line, text), Some(bytes), "{line} {text}");
         }
     }

@@ -15,8 +15,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use bftfs_proto::auth::{PublicKey, Signer};
 use bftfs_proto::config::REPLICAS_MAX;
 use bftfs_proto::types::{ClientId, Principal, ReplicaId};
-use ed25519_dalek::SigningKey;
 use ed25519_dalek::pkcs8::DecodePrivateKey as _;
+use ed25519_dalek::{Signature, SigningKey, VerifyingKey};
 use rustix::fs::fgetxattr;
 use rustix::process::{getegid, getgroups};
 use rustls::pki_types::pem::PemObject as _;
@@ -262,6 +262,21 @@ pub fn public_key(der: &CertificateDer<'_>) -> Option<PublicKey> {
     Some(PublicKey(key.try_into().ok()?))
 }
 
+/// Whether the first certificate in a PEM file is signed by this key.
+///
+/// # Errors
+/// If the file cannot be read or contains no certificate.
+pub fn is_signed_by(path: &Path, key: &PublicKey) -> Result<bool, IdentityError> {
+    let chain = load_chain(path)?;
+    let verify = || {
+        let (_, x509) = X509Certificate::from_der(chain.first()?).ok()?;
+        let signature = Signature::from_slice(&x509.signature_value.data).ok()?;
+        let key = VerifyingKey::from_bytes(&key.0).ok()?;
+        key.verify_strict(x509.tbs_certificate.as_ref(), &signature).ok()
+    };
+    Ok(verify().is_some())
+}
+
 /// Returns the DNS names of the first certificate in a PEM file, such as `replica-1.bftfs`.
 ///
 /// # Errors
@@ -459,7 +474,10 @@ impl Identity {
 }
 
 /// Reads all certificates in a PEM file.
-pub(crate) fn load_chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, IdentityError> {
+///
+/// # Errors
+/// If it cannot be read or has none.
+pub fn load_chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, IdentityError> {
     let read = |error| IdentityError::Read { path: path.into(), error };
     let text = File::open(path).and_then(read_text).map_err(read)?;
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();

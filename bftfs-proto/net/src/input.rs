@@ -43,6 +43,20 @@ pub fn parse_bytes(text: &str) -> Result<u64, String> {
     bytes.ok_or_else(|| format!("{text:?} is no number of bytes like 1500000, 200M or 1T"))
 }
 
+/// Like [`parse_bytes`], for a size at which writes stop. A small one needs its unit.
+///
+/// # Errors
+/// With an explanation, if it is not such a size.
+pub fn parse_quota(text: &str) -> Result<u64, String> {
+    match text.trim().parse::<u64>() {
+        Ok(bytes @ 1..0x10_0000) => Err(format!(
+            "so few bytes would soon stop all writes: give a unit, like {bytes}M, or {bytes}B for \
+             bytes"
+        )),
+        _ => parse_bytes(text),
+    }
+}
+
 /// Writes the unit as `bytesize` needs it, which counts a letter alone in units of 1000.
 fn with_full_unit(text: String) -> String {
     if text.ends_with(['k', 'm', 'g', 't', 'p']) {

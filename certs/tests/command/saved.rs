@@ -2,9 +2,10 @@
 
 use std::fs;
 
-use super::done;
+use super::{certs, done};
 
-pub(crate) const FORMS: [fn(&str) -> Vec<u8>; 5] = [
+pub(crate) const FORMS: [fn(&str) -> Vec<u8>; 6] = [
+    |text| text.replace('\n', "\n\n").into(),
     |text| format!("{text}\n").into(),
     |text| text.replace('\n', " \n").into(),
     |text| text.replace('\n', "\r\n").into(),
@@ -25,6 +26,8 @@ fn an_owner_issues_certificates_and_ends_the_trust_in_an_old_ca() {
             fs::write(&path, form(&fs::read_to_string(&path).unwrap())).unwrap();
         }
         done(dir, &["client", "dave", "--unlisted"]);
+        let early = certs(dir, &["new-ca", "--finish"]);
+        assert!(String::from_utf8_lossy(&early.stderr).contains("is of the old CA"), "{early:?}");
         done(dir, &["renew"]);
         done(dir, &["new-ca", "--finish"]);
         assert_eq!(fs::read_to_string(dir.join("ca.crt")).unwrap().matches("BEGIN").count(), 1);

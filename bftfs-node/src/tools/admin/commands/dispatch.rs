@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bftfs_fs::LEVEL;
 use bftfs_fs::history::HistoryChange;
-use bftfs_net::input::{parse_bytes, parse_count};
+use bftfs_net::input::parse_count;
 use clap::{Args, Subcommand};
 
 use super::capacity::capacity;
@@ -106,13 +106,13 @@ enum Command {
     /// stay unchanged; bytes and inodes are never set below what is in use or reserved
     Capacity {
         /// Maximum size of all files, such as 200M or 1T
-        #[arg(long, value_parser = parse_bytes)]
+        #[arg(long, value_parser = bftfs_net::input::parse_quota)]
         bytes: Option<u64>,
         /// Maximum number of files
         #[arg(long, value_parser = parse_count)]
         inodes: Option<u64>,
         /// Maximum size of the metadata: names, attributes and references to contents
-        #[arg(long, value_parser = parse_bytes)]
+        #[arg(long, value_parser = bftfs_net::input::parse_quota)]
         memory: Option<u64>,
     },
     /// Take, list, compare, remove and schedule snapshots: read-only states of all files

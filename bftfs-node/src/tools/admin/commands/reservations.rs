@@ -1,8 +1,8 @@
 //! `bftfs-node admin reserve` and `reservations`.
 
-use anyhow::{Context as _, ensure};
+use anyhow::Context as _;
 use bftfs_fs::history::{BALANCE_MAX, Balance, HistoryChange};
-use bftfs_net::input::{parse_bytes, parse_count};
+use bftfs_net::input::{parse_count, parse_quota};
 use bftfs_node_server::reservations::ReservationReport;
 use bftfs_proto::types::ClientId;
 use bytes::Bytes;
@@ -14,7 +14,6 @@ use super::arguments::name_in_root;
 use super::history::change_history;
 use crate::tools::admin::connection::Session;
 use crate::tools::admin::connection::clients::name_of;
-use crate::tools::admin::wording::slips::LIKELY_BYTES_MIN;
 
 /// The least defaults. A small share of a large cluster would not suffice for one file.
 const INODES_MIN: i64 = 64;
@@ -52,11 +51,7 @@ fn bounded(amount: u64) -> anyhow::Result<i64> {
 }
 
 fn bytes(text: &str) -> anyhow::Result<i64> {
-    ensure!(
-        !text.trim().parse().is_ok_and(|bytes| (1..LIKELY_BYTES_MIN).contains(&bytes)),
-        "so few bytes would soon stop all writes: give a unit, like {text}M, or {text}B for bytes"
-    );
-    bounded(parse_bytes(text).map_err(anyhow::Error::msg)?)
+    bounded(parse_quota(text).map_err(anyhow::Error::msg)?)
 }
 
 fn count(text: &str) -> anyhow::Result<i64> {

@@ -100,8 +100,8 @@ impl FromStr for Ids {
         match text {
             "any" => Ok(Self(Vec::new())),
             _ if text.contains(',') && text.splitn(2, '-').all(may_be_one_number) => Err(format!(
-                "a comma separates ids, not thousands: write {}. For a list, write each id as a \
-                 range, like 4-4,100-100",
+                "a comma could separate ids or thousands. For a list, write each id as a range, \
+                 like 27-27,100-100. For one number or range, write {}.",
                 text.replace(',', "")
             )),
             _ => text.split(',').map(range).collect::<Result<_, _>>().map(Self),

@@ -10,9 +10,6 @@ use super::review::Review;
 use crate::tools::admin::connection::clients::is_admin;
 use crate::tools::admin::connection::requests::Requests;
 
-/// A smaller size was probably typed without its unit.
-pub(crate) const LIKELY_BYTES_MIN: u64 = 1 << 20;
-const NO_UNIT: &str = " (a number without a unit means bytes)";
 /// Shorter names often differ in one letter on purpose.
 const MISTYPED_BYTES_MIN: usize = 5;
 
@@ -60,17 +57,16 @@ fn of_capacity(new: [Option<u64>; 3], now: &Capacity, reserved: [u64; 3]) -> Vec
         let (option, is_size, old, used) = part;
         let new = new.filter(|new| *new != old)?;
         let shown = |it: u64| if is_size { BinaryBytes(it).to_string() } else { it.to_string() };
-        let is_tiny = is_size && new < LIKELY_BYTES_MIN;
-        let (bound, unit) = (shown(new), if is_tiny { NO_UNIT } else { "" });
         let is_full = new <= used.saturating_add(reserved);
         let reserved = (reserved > 0).then(|| format!(" and {} reserved", shown(reserved)));
-        let effect = if is_full { "no room for new files" } else { "little room" };
         let what = format!(
-            "--{option} is {bound}{unit}. With {} in use{}, that leaves {effect}",
+            "--{option} is {}. With {} in use{}, that leaves no room for new files",
+            shown(new),
             shown(used),
             reserved.unwrap_or_default()
         );
-        (is_full || is_tiny).then(|| Slip::new(what, &format!("capacity --{option} {old}")))
+        let unit = if is_size { "B" } else { "" };
+        is_full.then(|| Slip::new(what, &format!("capacity --{option} {old}{unit}")))
     });
     slips.collect()
 }
@@ -89,7 +85,12 @@ fn of_history(change: &HistoryChange, now: &History, all: &Requests) -> Vec<Slip
         }
     }
     match change {
-        Schedule { name, .. } => Vec::from_iter(of_schedule(name, now, &schedules)),
+        Schedule { name, every_secs, keep_secs } => of_schedule(
+            name,
+            (HistoryPeriod(*every_secs), HistoryPeriod(*keep_secs)),
+            now,
+            &schedules,
+        ),
         Retain { name, period_secs, .. } | RetainWith { name, period_secs, .. } => {
             Vec::from_iter(of_retention(name, HistoryPeriod(*period_secs), now, &directories))
         }
@@ -97,11 +98,29 @@ fn of_history(change: &HistoryChange, now: &History, all: &Requests) -> Vec<Slip
     }
 }
 
-fn of_schedule(name: &str, now: &History, names: &[&str]) -> Option<Slip> {
-    let is_new = now.schedules.iter().all(|it| it.name != name);
-    let other = names.iter().find(|it| is_new && is_mistyped(name.as_bytes(), it.as_bytes()))?;
-    let what = format!("{name:?} is a new schedule beside {other:?}");
-    Some(Slip::new(what, &format!("snapshot unschedule {name}")))
+fn of_schedule(
+    name: &str,
+    (every, keep): (HistoryPeriod, HistoryPeriod),
+    now: &History,
+    names: &[&str],
+) -> Vec<Slip> {
+    let old = now.schedules.iter().find(|it| it.name == name);
+    let old = old.map(|old| (HistoryPeriod(old.every_secs), HistoryPeriod(old.keep_secs)));
+    let undo = match old {
+        Some((a, b)) if (a.0, b.0) == (every.0, keep.0) => return Vec::new(),
+        Some((every, keep)) => format!("snapshot schedule {name} --every {every} --keep {keep}"),
+        None => format!("snapshot unschedule {name}"),
+    };
+    let gaps = (keep.0 < every.0).then(|| {
+        format!(
+            "--keep {keep} is shorter than --every {every}, so a snapshot may be gone before the \
+             next is taken"
+        )
+    });
+    let alike =
+        names.iter().find(|it| old.is_none() && is_mistyped(name.as_bytes(), it.as_bytes()));
+    let alike = alike.map(|other| format!("{name:?} is a new schedule beside {other:?}"));
+    gaps.into_iter().chain(alike).map(|what| Slip::new(what, &undo)).collect()
 }
 
 fn of_retention(name: &[u8], new: HistoryPeriod, now: &History, names: &[&[u8]]) -> Option<Slip> {
