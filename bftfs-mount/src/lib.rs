@@ -1,5 +1,4 @@
 //! The client of bftfs: a FUSE file system whose every call is an operation of the cluster.
-//! Programs may use it as a library; `docs/upgrading.md` says what later releases keep.
 //!
 //! A request of the kernel passes through three modules. Each uses only those below it:
 //!

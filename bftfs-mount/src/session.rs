@@ -75,9 +75,8 @@ impl<C: Backend> Session<C> {
 
     /// Handles a message that the replicas sent without a request. One that the connection has
     /// handled need not be passed on.
-    #[expect(clippy::needless_pass_by_value, reason = "released items keep their signatures")]
-    pub fn handle(&self, event: ClientEvent) {
-        self.client.connection.handle_quietly(&event);
+    pub fn handle(&self, event: &ClientEvent) {
+        self.client.connection.handle_quietly(event);
     }
 
     /// The number of files that are open.

@@ -14,8 +14,6 @@ use serde::{Deserialize, Serialize};
 use crate::codec;
 use crate::types::Principal;
 
-pub use crate::deprecated::auth::*;
-
 /// Domain separation: part of every key, signature and digest.
 const PROTOCOL: &str = "bftfs/1";
 /// Length of a MAC in bytes.

@@ -83,13 +83,6 @@ pub trait Caching {
         false
     }
 
-    /// For how long answers that depend on these objects may be used outside of the client after it
-    /// has dropped them, in nanoseconds. Without objects, any answers. Replicas are told later.
-    #[deprecated(note = "nothing outside of the client should keep answers")]
-    fn outlives(&self, _recalled: &[Object]) -> u64 {
-        0
-    }
-
     /// The answers that follow from the result of an operation, which may itself be a change.
     /// `objects` are those that it read or changed.
     fn known(&self, operation: &Bytes, result: &Bytes, objects: &[Object]) -> Vec<Known> {

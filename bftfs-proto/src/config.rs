@@ -9,8 +9,6 @@ use crate::auth::{PublicKey, Reject, Signature};
 use crate::members::{FORMER_KEYS_MAX, Members};
 use crate::types::{ClientId, Principal, ReplicaId, SlotIndex, View};
 
-pub use crate::deprecated::config::*;
-
 /// Sequence numbers between two checkpoints (K).
 pub const CHECKPOINT_INTERVAL_SEQS: u64 = 128;
 /// Sequence numbers that may be open above the last stable checkpoint (L).

@@ -25,7 +25,6 @@ pub struct Contents {
 
 /// A part of [`Contents`] that has [`PIECE_BYTES`].
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub enum WholePiece {
     /// A block of the state.
     Shared(Shared),

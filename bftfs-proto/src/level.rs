@@ -12,7 +12,6 @@ mod feature;
 
 use bftfs_state::Digest;
 
-#[doc(hidden)]
 pub use feature::Feature;
 
 /// The level of this program.

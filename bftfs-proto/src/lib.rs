@@ -20,7 +20,6 @@ pub mod client;
 pub mod codec;
 pub mod config;
 pub mod contents;
-mod deprecated;
 pub mod engine;
 pub mod epochs;
 pub mod evidence;

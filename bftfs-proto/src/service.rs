@@ -28,7 +28,6 @@ pub struct Context {
 
 /// What the core and an operation tell each other about the keys of members.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct Keys<'a> {
     /// The keys with which the cluster was made, by replica. The same on all replicas.
     pub founders: &'a [PublicKey],

@@ -13,7 +13,6 @@
 
 mod authority;
 mod client_ids;
-mod deprecated;
 mod error;
 mod files;
 mod follow;
@@ -39,7 +38,6 @@ use bftfs_proto::types::{ClientId, ReplicaId};
 
 pub use authority::{Authority, BACKDATING, Key, Period, Subject};
 pub use client_ids::allotted_id;
-pub use deprecated::*;
 pub use error::CertsError;
 pub use follow::follow;
 pub use plan::{ClusterPlan, metadata_bound};

@@ -40,7 +40,6 @@ impl NewKeys {
 
 /// A restore whose cluster has not run yet.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Restoring {
     /// The cluster file that proves the backups.
     pub former: ClusterFile,

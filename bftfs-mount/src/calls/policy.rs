@@ -58,9 +58,7 @@ impl Policy {
 
     /// The part that concerns the file client.
     pub(super) fn of_reads(&self) -> ReadPolicy {
-        let mut policy = ReadPolicy::default();
-        policy.is_strict = self.mode == Mode::Strict;
-        (policy.caches, policy.pieces_ahead) = (self.caches, self.pieces_ahead);
-        policy
+        let is_strict = self.mode == Mode::Strict;
+        ReadPolicy { is_strict, caches: self.caches, pieces_ahead: self.pieces_ahead }
     }
 }

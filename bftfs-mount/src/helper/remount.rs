@@ -27,7 +27,6 @@ use crate::{files_in_use, mountpoint};
 ///
 /// # Errors
 /// If they differ or are wrong, only `ro` has taken effect. Or the error of the system.
-#[doc(hidden)]
 pub fn remount(arguments: Vec<OsString>, mut flags: MountFlags) -> Result<()> {
     let helper = HelperCli::try_parse_from(arguments)?;
     let mounted = mount_table::resolve(&helper.mountpoint)?;

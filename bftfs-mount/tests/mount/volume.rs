@@ -398,7 +398,7 @@ fn orphans_of_an_unlink_that_timed_out_are_released() {
         // The replicas execute it all the same, and report that later.
         let hears = volume.clone();
         let late = move |result: Result<Bytes, _>| {
-            hears.session().handle(ClientEvent::Late(result.expect("done")));
+            hears.session().handle(&ClientEvent::Late(result.expect("done")));
         };
         held.double.submit(operation, how, Box::new(late));
         if is_open {

@@ -5,7 +5,7 @@
 
 mod disk;
 mod encodings;
-mod names;
+mod library;
 mod player;
 mod recorder;
 mod stream;
@@ -90,9 +90,6 @@ fn the_recorder_records_once() {
     let named = std::env::var("BFTFS_RECORD").ok();
     let release = named.as_deref().map_or_else(|| scratch.path().join("new"), folder);
     recorder::record(&release).unwrap();
-    if named.is_some() {
-        recorder::pack_examples(&release);
-    }
     encodings::check(&release);
     stream::check_coverage(&release);
     disk::check_reading(&release);

@@ -26,7 +26,6 @@ mod terms;
 use std::fmt::Write as _;
 use std::fs;
 use std::path::Path;
-use std::process::Command;
 
 use bftfs_node::tools::export::export;
 use bftfs_proto::evidence::Evidence;
@@ -77,14 +76,6 @@ pub(crate) fn record(release: &Path) -> Result<(), String> {
     let found = Entry { head: disk::FILE.to_owned(), expected, ..Entry::default() };
     write(disk::FOUND_FILE, &lines([found]));
     Ok(())
-}
-
-/// Adds the examples of the last commit, for `scripts/old-examples`.
-pub(crate) fn pack_examples(release: &Path) {
-    let mut git = Command::new("git");
-    git.current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(".."));
-    git.args(["archive", "--output"]).arg(release.join("examples.tar.gz"));
-    assert!(git.args(["HEAD", "*/examples/*.rs"]).status().unwrap().success(), "{git:?}");
 }
 
 fn lines(entries: impl IntoIterator<Item = Entry>) -> String {

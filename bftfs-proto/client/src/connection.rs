@@ -157,14 +157,12 @@ impl<B> Connection<B> {
     }
 
     /// See [`FileClient::take_written`].
-    #[doc(hidden)]
     #[must_use]
     pub fn take_written(&self, ino: Ino) -> Option<(Attributes, Option<Vec<u8>>)> {
         self.shared.state.lock().files.take_written(ino)
     }
 
     /// See [`FileClient::disable_async_append`].
-    #[doc(hidden)]
     pub fn disable_async_append(&self, open: OpenId) {
         self.shared.state.lock().files.disable_async_append(open);
     }

@@ -19,7 +19,6 @@
 mod backend;
 mod connection;
 mod files;
-#[doc(hidden)]
 pub mod timer;
 mod unnested;
 

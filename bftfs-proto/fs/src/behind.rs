@@ -22,11 +22,9 @@ mod appends;
 mod cold;
 mod credit;
 mod custody;
-mod encoded;
 mod existing;
 mod held;
 mod knocks;
-mod lending;
 mod locks;
 mod log;
 mod lost;
@@ -59,9 +57,6 @@ use crate::errno::Errno;
 use crate::operation::{Operation, Outcome};
 use crate::sessions::ranges::Ranges;
 
-pub use self::encoded::BehindOutput;
-#[expect(deprecated, reason = "released items keep their paths")]
-pub use self::lending::{LENDING_NANOS, LENT_NANOS};
 pub use self::log::{CALL_BYTES_MAX, write_bytes_max};
 pub use self::rescue::Rescue;
 pub(crate) use self::route::Route;

@@ -106,14 +106,12 @@ impl FileClient {
     /// If the last queued write that the replicas executed was the last to this file, returns once
     /// the attributes that it left, and its bytes if they begin the file. For a driver that keeps
     /// copies. Only with [`Self::enable_async_write`].
-    #[doc(hidden)]
     pub fn take_written(&mut self, ino: Ino) -> Option<(Attributes, Option<Vec<u8>>)> {
         let appends = &mut self.behind.appends;
         appends.last.take_if(|(left, _)| left.ino == ino).filter(|_| !appends.has(ino))
     }
 
     /// Exempts a handle from [`Self::enable_async_append`] and [`Self::enable_async_write`].
-    #[doc(hidden)]
     pub fn disable_async_append(&mut self, open: OpenId) {
         self.session.disable_async_append(open);
     }

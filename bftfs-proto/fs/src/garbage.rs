@@ -55,12 +55,10 @@ pub(crate) fn has_garbage(tree: &Tree) -> bool {
 }
 
 /// Maximum number of files that [`removed_files`] returns.
-#[doc(hidden)]
 pub const REMOVED_FILES_MAX: usize = 256;
 
 /// What the tree still has of removed files: some that mounts may have open, and whether later
 /// operations have others to free.
-#[doc(hidden)]
 pub fn removed_files(tree: &Tree) -> (Vec<Ino>, bool) {
     let kept = tree.prefix(&[table::ORPHAN]).filter_map(|(key, _)| layout::split_two(key));
     let limbo = tree.prefix(&[table::LIMBO]).map(|(_, it)| layout::decode::<limbo::Limbo>(it).ino);

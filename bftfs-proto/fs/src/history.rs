@@ -107,7 +107,6 @@ pub(crate) fn kept_bytes(tree: &Tree) -> u64 {
 /// A count of the bytes that were copied because a part of a snapshot's block was changed. They
 /// take disk space, but were in no request. It may begin anew when there is no snapshot.
 #[must_use]
-#[doc(hidden)]
 pub fn copied_bytes(tree: &Tree) -> u64 {
     Head::of(tree).map_or(0, |head| head.copied)
 }

@@ -38,7 +38,6 @@ pub fn inspect(tree: &Tree, snapshot: Option<u64>, read: &Operation) -> Outcome 
 }
 
 /// The statistics of the whole file system, in which reserved room is free.
-#[doc(hidden)]
 #[must_use]
 pub fn statistics(tree: &Tree) -> Option<Statistics> {
     let call = Call { credentials: Credentials::default(), operation: Operation::Statfs };

@@ -18,7 +18,6 @@ mod caching;
 mod call;
 mod check;
 pub mod client;
-mod deprecated;
 mod errno;
 mod execute;
 mod files;
@@ -34,7 +33,6 @@ pub mod policy;
 mod rate;
 mod replay;
 mod rules;
-#[doc(hidden)]
 pub mod salvage;
 mod service;
 mod sessions;
@@ -53,8 +51,6 @@ pub use call::{
     BadEncoding, Call, Credentials, GROUPS_MAX, decode_outcome, encode_outcome, is_urgent,
 };
 pub use check::{CheckNotes, Inconsistency, check, check_with, open_checked};
-pub use deprecated::clients::*;
-pub use deprecated::*;
 pub use errno::Errno;
 pub use execute::Effect;
 pub use garbage::{REMOVED_FILES_MAX, removed_files};

@@ -94,7 +94,6 @@ pub fn ino_of(key: &[u8]) -> Option<Ino> {
 
 /// The inode of a file.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct FileRecord {
     /// Its number.
     pub ino: Ino,
@@ -126,7 +125,6 @@ impl FileRecord {
 
 /// A name in a directory.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct NameRecord {
     /// The directory.
     pub parent: Ino,

@@ -53,7 +53,6 @@ impl AwaitedFiles {
     }
 
     /// The number of its searches for a path.
-    #[doc(hidden)]
     #[must_use]
     pub fn searches(&self) -> u64 {
         self.searches

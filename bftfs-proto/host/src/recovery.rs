@@ -137,7 +137,7 @@ impl Remains {
         let replica = match faults {
             [] => Replica::recover(setup, service, now, loaded, self.records),
             #[cfg(feature = "faults")]
-            _ => Replica::recover_breaking_all(faults, setup, service, now, loaded, self.records),
+            _ => Replica::recover_breaking(faults, setup, service, now, loaded, self.records),
             #[cfg(not(feature = "faults"))]
             _ => panic!("faults are injected only with the feature `faults`"),
         };

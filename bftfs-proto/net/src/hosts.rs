@@ -71,7 +71,6 @@ impl Host {
 
 /// A machine as people type it: an IP address, or a name and the address that it has now.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Machine {
     /// Its address.
     pub ip: IpAddr,
@@ -98,7 +97,6 @@ impl FromStr for Machine {
 
 /// Where a replica is, as people type it: a [`Machine`], and `:PORT` unless that is 4800.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Place {
     /// Its address.
     pub address: SocketAddr,

@@ -41,7 +41,6 @@ const ACL: &str = "system.posix_acl_access";
 /// From 1970 to the end of 9999, which means no expiry (RFC 5280 section 4.1.2.5).
 const ALWAYS: Validity = Validity { from: 0, to: 253_402_300_799 };
 /// A certificate should be renewed when it has fewer days left.
-#[doc(hidden)]
 pub const RENEWAL_DAYS: i64 = 30;
 
 /// Why a certificate and key cannot be used.
@@ -369,7 +368,6 @@ impl Identity {
     }
 
     /// The same for the certificate that is presented. In a joint cluster it ends in 9999.
-    #[doc(hidden)]
     #[must_use]
     pub fn presented_days(&self, is_joint: bool) -> Option<i64> {
         if is_joint { Some(ALWAYS.days_left(SystemTime::now())) } else { self.days_left() }

@@ -6,11 +6,9 @@
 pub mod client;
 pub mod clock;
 pub mod cluster_file;
-#[doc(hidden)]
 pub mod compression;
 pub mod counters;
 #[cfg(feature = "clap")]
-#[doc(hidden)]
 pub mod dir_option;
 mod frame;
 pub mod hosts;
@@ -19,12 +17,10 @@ pub mod input;
 pub mod links;
 pub mod log;
 mod members;
-#[doc(hidden)]
 pub mod nofollow;
 mod presented;
 mod reread;
 mod roots;
-#[doc(hidden)]
 pub mod text;
 pub mod tls;
 mod version;

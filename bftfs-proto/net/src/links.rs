@@ -479,7 +479,6 @@ impl Links {
 
     /// Returns the whole days left of the certificate that each member has shown last, also if it
     /// has gone since. Revoked and replaced keys are left out, and all in a joint cluster.
-    #[doc(hidden)]
     #[must_use]
     pub fn certificate_days(&self) -> BTreeMap<Principal, i64> {
         self.shared.members.days_left()

@@ -63,10 +63,6 @@ struct Sponsor {
     recalls: BTreeMap<Object, u64>,
     /// The last recall that may concern any object.
     recalled_all: u64,
-    /// The recall that it will be told was handled, and when.
-    owed: Option<(Mono, u64)>,
-    /// The same of the last recall after that one.
-    owed_next: Option<(Mono, u64)>,
 }
 
 impl Sponsor {
@@ -91,30 +87,6 @@ impl Sponsor {
             self.recalled_all = self.recalled_all.max(last);
             self.recalls.clear();
         }
-    }
-
-    /// Has the replica told at `due` that this recall was handled. Until then it repeats recalls
-    /// and adds later ones. They must not postpone the first answer, for which others wait.
-    fn owe(&mut self, due: Mono, number: u64) {
-        match self.owed {
-            None => self.owed = Some((due, number)),
-            Some((_, first)) if number <= first => {}
-            // The answer to a recall counts for all before it.
-            Some(first) => {
-                let (until, last) = self.owed_next.unwrap_or(first);
-                self.owed_next = Some((until.max(due), last.max(number)));
-            }
-        }
-    }
-
-    /// The last recall that the replica can be told of now.
-    fn settle(&mut self, now: Mono) -> Option<u64> {
-        let mut handled = None;
-        while let Some((_, number)) = self.owed.take_if(|(due, _)| *due <= now) {
-            handled = Some(number);
-            self.owed = self.owed_next.take();
-        }
-        handled
     }
 
     /// Ends all promises. The next lease is a new one.
@@ -341,37 +313,11 @@ impl Client {
         if self.session != Some(of) {
             return;
         }
-        let mut due = self.now;
         if let Some(cache) = &mut self.cache {
             cache.stats.recalls += 1;
-            #[expect(deprecated, reason = "services of a release may rely on it")]
-            let outlives = cache.service.outlives(what);
-            due = due.after(outlives);
-            let sponsor = cache.sponsors.entry(from).or_default();
-            sponsor.recall(number, what, cache.bytes_max);
-            sponsor.owe(due, number);
-            self.tell_dropped();
-        } else {
-            self.send_to_replica(from, Message::Dropped(of, number));
+            cache.sponsors.entry(from).or_default().recall(number, what, cache.bytes_max);
         }
-    }
-
-    /// Tells replicas that nothing uses what they took back, where that is so by now.
-    pub(super) fn tell_dropped(&mut self) {
-        let (Some(session), Some(cache)) = (self.session, &mut self.cache) else { return };
-        let now = self.now;
-        let sponsors = cache.sponsors.iter_mut();
-        let handled = sponsors.filter_map(|(id, sponsor)| Some((*id, sponsor.settle(now)?)));
-        for (id, number) in handled.collect::<Vec<_>>() {
-            self.send_to_replica(id, Message::Dropped(session, number));
-        }
-    }
-
-    /// When that is due again.
-    pub(super) fn drops_due(&self) -> Option<Mono> {
-        let cache = self.cache.as_ref().filter(|_| self.session.is_some())?;
-        let sponsors = cache.sponsors.values();
-        sponsors.filter_map(|sponsor| sponsor.owed).map(|(due, _)| due).min()
+        self.send_to_replica(from, Message::Dropped(of, number));
     }
 
     pub(super) fn on_renewed(&mut self, from: ReplicaId, session: SessionId, lease: Lease) {

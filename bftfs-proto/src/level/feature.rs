@@ -7,7 +7,6 @@ macro_rules! features {
     ($($level:literal $name:ident $rule:literal,)*) => {
         /// A rule that holds from a level on. It is for the packages of bftfs, not for programs.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        #[non_exhaustive]
         pub enum Feature {
             $(#[doc = $rule] $name,)*
         }

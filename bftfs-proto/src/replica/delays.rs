@@ -44,7 +44,6 @@ const CAUSES: [(Cause, &str); 3] = [
 
 /// A client that has made others wait again and again in the last two minutes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct DelayingClient {
     /// Its id.
     pub id: u32,

@@ -77,7 +77,6 @@ pub struct ReplicaStatus {
 
 /// A primary whose views ended after long waits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct SlowPrimary {
     /// Its id.
     pub id: u32,
@@ -114,7 +113,6 @@ pub struct Sizes {
 
 /// A batch that a replica has executed, for checks.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct ExecutedBatch<'a> {
     /// Its sequence number.
     pub seq: Seq,

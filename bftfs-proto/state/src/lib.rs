@@ -9,12 +9,10 @@ extern crate alloc;
 #[cfg(test)]
 extern crate std;
 
-mod deprecated;
 mod digest;
 mod source;
 mod tree;
 
-pub use deprecated::*;
 pub use digest::Digest;
 pub use source::{Found, MissingValue, Source};
 pub use tree::{

@@ -282,13 +282,6 @@ impl Tree {
         self.entry(key).map(TreeEntry::try_read).transpose()
     }
 
-    /// Like [`Self::try_get`], but a value that is missing in the source is empty.
-    #[must_use]
-    #[deprecated(since = "0.2.0", note = "a missing value passes for an empty one: use `try_get`")]
-    pub fn get(&self, key: &[u8]) -> Option<Found<'_>> {
-        self.try_get(key).unwrap_or(Some(Found::Here(&[])))
-    }
-
     /// The entry of `key`. Its value is not read until [`TreeEntry::try_read`] is called.
     #[must_use]
     pub fn entry(&self, key: &[u8]) -> Option<TreeEntry<'_>> {

@@ -2,12 +2,11 @@
 
 use std::sync::Arc;
 
-use bftfs_proto::caching::Caching;
 use bftfs_proto::client::{Client, ClientInput, ClientOutput, How};
 use bftfs_proto::config::{Cluster, LEASE_NANOS};
 use bftfs_proto::engine::{Input, To};
 use bftfs_proto::message::{Answer, Basis, Body, Lease, Message, Promise, Read, Reply, Tag};
-use bftfs_proto::types::{Mono, Now, Object, ReplicaId, Seq, SessionId, SlotIndex};
+use bftfs_proto::types::{Mono, Now, ReplicaId, Seq, SessionId, SlotIndex};
 use bytes::Bytes;
 
 use super::support::*;
@@ -214,18 +213,6 @@ fn after_a_restart_nobody_is_answered_while_earlier_promises_may_be_valid() {
     assert_eq!(replies(&sent), 2);
 }
 
-/// What somebody else may use for as long as [`LENT`] after it was recalled.
-#[derive(Debug)]
-struct Lends;
-
-const LENT: u64 = 500_000_000;
-
-impl Caching for Lends {
-    fn outlives(&self, _: &[Object]) -> u64 {
-        LENT
-    }
-}
-
 /// Client 2 with session 2, and leases of all four replicas with number 10.
 struct Mount {
     client: Client,
@@ -242,12 +229,8 @@ enum Did {
 
 impl Mount {
     fn new() -> Self {
-        Self::of(Arc::new(Appends))
-    }
-
-    fn of(service: Arc<dyn Caching + Send + Sync>) -> Self {
         let client = Client::new(caching(), client_id(), client_signer(2), 9, at(0));
-        let client = client.with_cache(service, 1 << 20);
+        let client = client.with_cache(Arc::new(Appends), 1 << 20);
         let mut mount = Self { client, now: at(0) };
         let opened = reply(Tag::Open(9), Answer::Opened(READER));
         (0..3).for_each(|by| drop(mount.receive(by, &opened)));
@@ -329,24 +312,6 @@ fn an_answer_is_used_while_a_quorum_promises_to_recall_it() {
 }
 
 /// A replica repeats its recalls until they are answered, and adds later ones.
-#[test]
-fn a_repeated_recall_does_not_postpone_the_answer() {
-    for (step, answers) in [(0, 1), (1, 2)] {
-        let mut mount = Mount::of(Arc::new(Lends));
-        let mut told = Vec::new();
-        for repeat in 0..=10 {
-            mount.now = at(repeat * LENT / 5);
-            told.extend(mount.input(ClientInput::Timeout).into_iter().map(|did| (repeat, did)));
-            let number = 11 + step * repeat.min(4);
-            if repeat < 5 {
-                assert_eq!(mount.receive(0, &Message::Recall(READER, number, Vec::new())), []);
-            }
-        }
-        let last = (9, Did::Dropped(15));
-        assert_eq!(told, [(5, Did::Dropped(11)), last][..answers], "{step}");
-    }
-}
-
 #[test]
 fn a_replica_promises_once_however_often_it_answers() {
     let mut mount = Mount::new();

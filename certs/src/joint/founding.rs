@@ -21,7 +21,6 @@ const FOUNDERS_MIN: usize = 4;
 
 /// What the founders agree on beside their member files.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Founding {
     /// The cluster's name.
     pub name: String,

@@ -101,7 +101,6 @@ impl<B: Backend> Shared<B> {
                  files had some and give EIO until they are closed"
             ),
             Notice::Retrying { task, cause } => warn!("cannot {task}: {cause}; trying again"),
-            other => warn!("{other:?}"),
         }
     }
 

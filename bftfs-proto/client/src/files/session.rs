@@ -68,8 +68,7 @@ impl Session {
 
     /// The same, but cancels it after `limit`. It may succeed all the same.
     pub(super) fn call_within(&self, call: FileCall, limit: Duration) -> Result<Response, Cause> {
-        let mut policy = ReadPolicy::default();
-        policy.caches = true;
+        let policy = ReadPolicy { caches: true, ..ReadPolicy::default() };
         let (done, end) = mpsc::channel();
         let ticket = self.connection.start((call, policy), move |result| drop(done.send(result)));
         let result = end.recv_timeout(limit).or_else(|_| {

@@ -21,7 +21,6 @@ use crate::operation::{Operation, Outcome, RegisteredClient, Response, Rule};
 use crate::state::{Reader, Writer};
 
 pub use crate::admin::paths::PATHS_MAX;
-pub use crate::deprecated::clients::*;
 
 /// Maximum number of clients that have a record. From level 2 on, as many again can be revoked.
 pub const CLIENTS_MAX: u32 = 4096;

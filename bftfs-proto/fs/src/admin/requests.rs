@@ -246,7 +246,6 @@ fn is_rival(tree: &Tree, waiting: &Operation, new: &Operation) -> bool {
 }
 
 /// The same for a program that tells which clients have a record.
-#[doc(hidden)]
 pub fn is_rival_among(
     has_record: impl Fn(ClientId) -> bool,
     waiting: &Operation,

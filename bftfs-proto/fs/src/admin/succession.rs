@@ -11,7 +11,6 @@ use crate::operation::{Operation, RegisteredClient, Rule};
 
 /// Makes these clients the administrators, with their keys in the cluster file, and revokes all
 /// other administrators. Changes need as many approvals as before, or all if these are fewer.
-#[doc(hidden)]
 pub fn replace_administrators(tree: &mut Tree, new: &[ClientId], read_only: bool, time: Wall) {
     let former = registry::clients(tree).filter(|(id, it)| it.is_admin() && !new.contains(id));
     let revoked: Vec<_> =

@@ -32,8 +32,7 @@ pub struct Rescue {
     cause: Option<String>,
 }
 
-/// A copy of a regular file. A tree would keep [`BehindOutput`](super::BehindOutput) from being
-/// `Sync`.
+/// A copy of a regular file. A tree would keep a [`Rescue`] from being `Sync`.
 #[derive(Debug)]
 struct File {
     attributes: Attributes,

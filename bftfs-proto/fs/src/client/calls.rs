@@ -22,7 +22,6 @@ pub struct OpenId(pub u64);
 
 /// How a call reads. By default with read-only requests, and no more than it asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ReadPolicy {
     /// Whether lookups and reads are ordered.
     pub is_strict: bool,
@@ -65,7 +64,6 @@ impl ReadPolicy {
 /// operations. One through a handle has the rights of the user who opened that, and gives EINVAL if
 /// it is not open.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum FileCall {
     /// An operation that none of the others covers, such as a lookup, a mkdir or a chmod.
     Plain(Call),
@@ -175,7 +173,6 @@ pub enum FileCall {
 
 /// What a driver should know or do. See [`super::FileClient::poll_notice`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Notice {
     /// Somebody asks whether a locked file is still open. Pass on all closes that programs have
     /// made so far, and then call [`FileClient::drained`](super::FileClient::drained).

@@ -41,7 +41,6 @@ pub(super) struct Place<'a> {
 }
 
 /// How many of the [`HOLDS_MAX`] holds exist.
-#[doc(hidden)]
 #[must_use]
 pub fn holds_taken(tree: &Tree) -> usize {
     tree.prefix(keys::HOLDS).count()

@@ -129,7 +129,6 @@ pub enum LockKind {
 
 /// The system call that a lock belongs to. Locks of different classes do not affect each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum LockClass {
     /// Both of the others: the lock of an operation that names no class.
     Any,

@@ -8,7 +8,6 @@ use crate::attributes::Time;
 
 /// Bytes of a retained file that one author has added within a minute.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct AuthorRun {
     /// The offset of the first byte.
     pub start: u64,

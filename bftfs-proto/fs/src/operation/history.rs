@@ -14,7 +14,6 @@ use crate::attributes::{Ino, Time};
 /// A change of snapshots, schedules or retained directories. Each needs the approvals, except as
 /// [`Self::Take`] says. A wrong name or period gives EINVAL, and a limit ERANGE.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum HistoryChange {
     /// Takes a snapshot. EEXIST if the name is taken. EBUSY until the delegations are returned, if
     /// there is no room for their holders: repeat it.
@@ -114,7 +113,6 @@ pub enum HistoryChange {
 
 /// What administrators can ask beyond [`History`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum HistoryQuestion {
     /// Returns [`crate::Response::Retention`].
     Retention,
@@ -166,7 +164,6 @@ pub enum HistoryQuestion {
 
 /// A name that the search for expired files has met.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Searched {
     /// Its position in its directory.
     pub cookie: u64,
@@ -180,7 +177,6 @@ pub struct Searched {
 
 /// What holds in retained directories beside their periods.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Retention {
     /// The terms of each directory.
     pub terms: Vec<(Ino, RetentionTerms)>,
@@ -190,7 +186,6 @@ pub struct Retention {
 
 /// The options of a retained directory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct RetentionTerms {
     /// Files cannot be opened with `O_RDWR`, those without write bits grow only until their maker
     /// closes them, and holes are bounded.
@@ -201,7 +196,6 @@ pub struct RetentionTerms {
 
 /// A file or directory that keeps its names until it is released.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct LegalHold {
     /// Its retained directory.
     pub top: Ino,
@@ -215,7 +209,6 @@ pub struct LegalHold {
 
 /// All snapshots, schedules and retained directories.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct History {
     /// The oldest first.
     pub snapshots: Vec<SnapshotInfo>,
@@ -232,7 +225,6 @@ pub struct History {
 
 /// A snapshot of the whole file system.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct SnapshotInfo {
     /// Later snapshots have greater numbers, and none is used twice.
     pub number: u64,
@@ -250,7 +242,6 @@ pub struct SnapshotInfo {
 
 /// Takes a snapshot when it is set, and then at each multiple of an interval since the epoch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Schedule {
     /// Its snapshots are called like `NAME-2027-01-31T1200Z`.
     pub name: String,
@@ -264,7 +255,6 @@ pub struct Schedule {
 
 /// A directory in the root, below which files only grow and names stay.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct RetainedDirectory {
     /// Its inode.
     pub ino: Ino,

@@ -236,7 +236,6 @@ pub enum Response {
 
 /// A change that administrators have made.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct AdminLogEntry {
     /// Entries are counted from 1.
     pub number: u64,

@@ -7,7 +7,6 @@ use crate::attributes::Time;
 
 /// A request whose change was not made, and that was not withdrawn.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct EndedRequest {
     /// The request.
     pub request: AdminRequest,
@@ -19,7 +18,6 @@ pub struct EndedRequest {
 
 /// Why a request no longer counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum Ending {
     /// Too few have approved it within a day.
     Expired,

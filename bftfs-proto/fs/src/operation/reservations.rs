@@ -27,7 +27,6 @@ impl Balance {
 
 /// Room in a retained directory that one client gets, and cannot exceed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Reservation {
     /// The retained directory.
     pub top: Ino,

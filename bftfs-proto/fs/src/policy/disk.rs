@@ -42,7 +42,6 @@ pub struct DiskUse {
 
 /// The disk space in a replica's status.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
-#[non_exhaustive]
 pub struct DiskReport {
     /// Free space.
     pub free_bytes: u64,

@@ -115,8 +115,7 @@ impl Rig {
         service.begin_at_level(&mut tree, level);
         let (commit_nanos, patience_nanos, bytes_max) = (SECOND, 30 * SECOND, 1 << 24);
         let settings = BehindSettings { delegates, commit_nanos, patience_nanos, bytes_max };
-        let mut policy = ReadPolicy::default();
-        policy.caches = caches;
+        let policy = ReadPolicy { caches, ..ReadPolicy::default() };
         let host = |session| Host {
             client: FileClient::new(settings),
             policy,

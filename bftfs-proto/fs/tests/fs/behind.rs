@@ -11,7 +11,6 @@ mod old_tree_overlaps;
 mod old_trees;
 mod origins;
 mod prefetch;
-mod released;
 mod rules;
 mod together;
 mod turns;

@@ -21,7 +21,6 @@ impl ClusterFile {
     /// If this file has a client with the key of a certificate, keeps that entry beside the
     /// certificate. Otherwise adds the entry that was kept, if there is one. The file on disk stays
     /// as it is.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_entry(mut self, certificate: &Path, key: PublicKey) -> Self {
         let path = certificate.with_extension("entry");

@@ -10,7 +10,6 @@ const PERIOD_MONTH_DAYS: u32 = 31;
 
 /// What a time is for. That decides the few spellings which could mean two things.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum TimeKind {
     /// A number alone is in seconds. As in systemd.time(7), `m` is a minute, `M` a month of 30.44
     /// days, and a year has 365.25 days.
@@ -24,7 +23,6 @@ pub enum TimeKind {
 
 /// Why a text is no time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum BadTime {
     /// A number or a unit is missing or wrong.
     #[error("write numbers with units, like 90s, 1h30min, 7days, 6months or \"7 years\"")]

@@ -41,7 +41,6 @@ pub enum Met {
 
 /// One occurrence of a block in one of the trees.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Differing {
     /// The tree.
     pub side: Side,

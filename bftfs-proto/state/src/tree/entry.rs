@@ -76,13 +76,6 @@ impl<'a> TreeEntry<'a> {
         self.value().map(Found::Here).or_else(|away| self.fetch(away).map(Found::Fetched))
     }
 
-    /// Like [`Self::try_read`], but a value that is missing in the source is empty.
-    #[must_use]
-    #[deprecated(since = "0.2.0", note = "a missing value passes for an empty one: use `try_read`")]
-    pub fn read(self) -> Found<'a> {
-        self.try_read().unwrap_or(Found::Here(&[]))
-    }
-
     /// Reads a value that is too long for its page, without copying it. `None` if it is short, or
     /// missing in the source.
     #[must_use]

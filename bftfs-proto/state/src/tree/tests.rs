@@ -386,10 +386,6 @@ fn a_value_that_the_source_lost_is_told_of_and_can_be_brought_back() {
         (tree.try_get(b"long").err(), tree.missed()),
         (Some(MissingValue(digest)), Some(digest))
     );
-    #[expect(deprecated, reason = "programs of earlier releases rely on this")]
-    let (value, entry) = (tree.get(b"long"), tree.entry(b"long").map(TreeEntry::read));
-    assert!(value.unwrap().is_empty() && entry.unwrap().is_empty());
-    assert_eq!(tree.missed(), Some(digest));
     assert_eq!(tree.clone().keep_in_memory(|_| true), Err(MissingValue(digest)));
     assert_eq!(tree.missed(), None, "it tells once");
     tree.update(b"long", |_| panic!("there is no value to change"));

@@ -39,7 +39,6 @@ impl Ended {
             }
             Ending::Restored => ("restored", "the backup of that time was restored"),
             Ending::Displaced => ("displaced", "a request of another kind needed its place"),
-            _ => ("unknown", "this program does not know the reason"),
         }
     }
 

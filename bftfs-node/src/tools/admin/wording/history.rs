@@ -61,7 +61,6 @@ pub(crate) fn describe(change: &HistoryChange, before: Option<&History>) -> Stri
             format!("ERASE {} (inode {ino})", quoted_path(path))
         }
         HistoryChange::Close { ref path } => format!("close {}", quoted_path(path)),
-        _ => format!("{change:?}"),
     }
 }
 
