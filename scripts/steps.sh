@@ -209,7 +209,7 @@ rejoin() {
 # The core must not use I/O, clocks or randomness. A no_std crate cannot even name them.
 no_std() {
     local source status=0
-    for source in bftfs-proto/{,state/,fs/,host/}src; do
+    for source in bftfs-proto/{,state/,fs/}src bftfs-node/host/src; do
         if ! grep -qx '#!\[no_std\]' "$source/lib.rs"; then
             echo "$source/lib.rs lacks #![no_std]"
             status=1
@@ -225,7 +225,7 @@ no_std() {
     # The store needs std, but only its module `system` may touch the machine.
     if grep -rnE --exclude-dir=system --exclude-dir=tests --exclude=tests.rs \
         '\b((fs|thread|process|rustix|fjall|system)::|Instant|SystemTime)|\.(try_)?exists\(\)' \
-        bftfs-proto/store/src; then
+        bftfs-node/store/src; then
         status=1
     fi
     return "$status"

@@ -10,7 +10,7 @@ use crate::source::Source;
 type Graph = BTreeMap<String, BTreeSet<String>>;
 
 /// The package whose listed modules may add methods to each other's types, as `count` does.
-const SHARES_TYPES: &str = "bftfs-proto/store";
+const SHARES_TYPES: &str = "bftfs-node/store";
 
 /// Circles among the top modules of each package. Files below a module are one room with it, unless
 /// it only lists them: then they must not form a circle either, nor add methods to each other's
