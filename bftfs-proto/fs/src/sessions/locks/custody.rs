@@ -6,7 +6,7 @@
 //! that needs them is refused with EBUSY.
 //!
 //! Nobody waits for a lock in custody, so no deadlock leads through one. The mount's side is
-//! `behind/custody.rs`. Change a rule in the model first: `sim/tests/sim/custody.rs`.
+//! `behind/custody.rs`. Change a rule in the model first: `tests/sim/tests/sim/custody.rs`.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;

@@ -33,7 +33,7 @@ pub(crate) fn long_lines(files: &[Text]) -> Vec<String> {
 pub(crate) fn replaced_words(files: &[Text]) -> Vec<String> {
     let mut violations = Vec::new();
     let written = |file: &&Text| {
-        let named = file.path.starts_with("scripts/tidy/");
+        let named = file.path.starts_with("tests/tidy/");
         !named && (file.path.ends_with(".rs") || file.path.ends_with(".md"))
     };
     for file in files.iter().filter(written) {

@@ -1,7 +1,7 @@
 //! A Byzantine replica sends a lagging one the blocks of an old state, one every 99 ms. The lagging
 //! replica still fetches the newest state from the others, and soon.
 
-#[path = "../../../tests/core/support.rs"]
+#[path = "../../../../bftfs-proto/tests/core/support.rs"]
 #[expect(dead_code, reason = "the core's own tests use all of it")]
 mod support;
 

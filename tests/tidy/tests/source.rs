@@ -58,7 +58,7 @@ impl Source {
         let (package, inner) = file.path.split_once("/src/")?;
         let inner = inner.strip_suffix(".rs")?;
         let not_released = ["tests", "fuzz", "examples", "bin"];
-        let mut parts = package.split('/').chain(inner.split('/'));
+        let mut parts = package.trim_start_matches("tests/").split('/').chain(inner.split('/'));
         if parts.any(|part| not_released.contains(&part)) {
             return None;
         }

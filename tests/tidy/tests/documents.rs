@@ -80,7 +80,7 @@ fn is_missing(name: &str, document: &str, functions: &BTreeSet<&str>) -> bool {
     if function.matches('_').count() >= 4 && !function.contains(['/', '.', '-']) {
         return function.chars().all(|c| !c.is_uppercase()) && !functions.contains(function);
     }
-    let tops = ["bftfs-", "certs/", "scripts/", "bench/", "docs/", "decisions/"];
+    let tops = ["bftfs-", "certs/", "scripts/", "bench/", "tests/", "docs/", "decisions/"];
     let is_file = name.contains('/') && tops.iter().any(|top| name.starts_with(top));
     // Made by a build or a run, not tracked.
     let made = ["/target/", "/artifacts/"].iter().any(|made| name.contains(made));
