@@ -234,8 +234,8 @@ no_std() {
 shell_scripts() {
     local scripts
     mapfile -t scripts < <(grep -lE '^#(!.*\b(ba)?sh\b| shellcheck shell=bash)' \
-        .ci/* scripts/* scripts/debian/* scripts/suites/workloads/* \
-        scripts/dev/tests/e2e/{checker.sh,recipes/*,years/*.sh} 2>/dev/null)
+        .ci/* scripts/* scripts/debian/* bench/suites/workloads/* \
+        tests/e2e/{checker.sh,recipes/*,{testbed,years}/*.sh} 2>/dev/null)
     shellcheck --external-sources "${scripts[@]}"
 }
 export -f no_std shell_scripts

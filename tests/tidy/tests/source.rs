@@ -57,7 +57,7 @@ impl Source {
     pub(crate) fn parse(file: &Text) -> Option<Self> {
         let (package, inner) = file.path.split_once("/src/")?;
         let inner = inner.strip_suffix(".rs")?;
-        let not_released = ["tests", "fuzz", "examples", "bin"];
+        let not_released = ["tests", "fuzz", "torture", "examples", "bin"];
         let mut parts = package.trim_start_matches("tests/").split('/').chain(inner.split('/'));
         if parts.any(|part| not_released.contains(&part)) {
             return None;

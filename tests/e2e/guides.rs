@@ -15,7 +15,7 @@ const STORIES: [&str; 9] =
     ["routine", "recovery", "replicas", "owner", "cold", "bucket", "upgrade", "raise", "0905bbe"];
 
 fn read(name: &str) -> Result<String> {
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/e2e/guides");
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("guides");
     Ok(fs::read_to_string(dir.join(name))?)
 }
 

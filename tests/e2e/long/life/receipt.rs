@@ -6,7 +6,7 @@ use super::Life;
 use super::users::AUDITOR;
 use crate::joint::{EAST, NEWCOMER};
 
-const CHECKER: &str = include_str!("../../../../../bftfs-check-receipt");
+const CHECKER: &str = include_str!("../../../../scripts/bftfs-check-receipt");
 
 const SIGN: &str = r#"
     key=/etc/bftfs/receipt.key

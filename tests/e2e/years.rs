@@ -159,7 +159,7 @@ impl Site<'_> {
     /// Runs commands with the functions of the guides and of `functions.sh`. Returns their output.
     fn run(&self, host: &str, commands: &str) -> Result<String> {
         let mut bash = self.testbed.command(host, "bash")?;
-        bash.env("SCRIPTS", concat!(env!("CARGO_MANIFEST_DIR"), "/.."));
+        bash.env("SCRIPTS", concat!(env!("CARGO_MANIFEST_DIR"), "/../../scripts"));
         bash.args(["-ec", &format!("{FUNCTIONS}{commands}")]);
         let output = bash.stdin(Stdio::null()).output()?;
         let [out, said] = [&output.stdout, &output.stderr].map(|it| String::from_utf8_lossy(it));

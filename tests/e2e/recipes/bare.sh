@@ -13,7 +13,7 @@ dev unmount b
 
 # prepare DIRECTORY: does what the service does before it mounts there.
 prepare() {
-    sed -z 's/\\\n//g; s/\$\$/$/g' "$SCRIPTS/../../../../units/bftfs-mount@.service" |
+    sed -z 's/\\\n//g; s/\$\$/$/g' "$SCRIPTS/../../../scripts/units/bftfs-mount@.service" |
         sed -n "s,%f,$TOP/$1,; s/^ExecStartPre=-\?//p" | sh -e
 }
 prepare a

@@ -1,4 +1,4 @@
-//! The available workloads. Their scripts are in `scripts/suites/workloads`.
+//! The available workloads. Their scripts are in `bench/suites/workloads`.
 
 use std::collections::BTreeSet;
 

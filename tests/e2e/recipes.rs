@@ -15,7 +15,7 @@ fn page() -> PathBuf {
 }
 
 fn scripts() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/e2e/recipes")
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("recipes")
 }
 
 /// Runs a script on a new cluster. Where it asks for an outage, that lasts so long.

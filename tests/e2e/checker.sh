@@ -5,13 +5,13 @@ mkdir temporary
 export TMPDIR=$PWD/temporary
 option='' needed=2 end='' as=()
 check() {
-    "${as[@]}" bash -c "$(<"$PACKAGE"/../bftfs-check-receipt)" checker ${option:+"$option"} \
+    "${as[@]}" bash -c "$(<"$PACKAGE"/../../scripts/bftfs-check-receipt)" checker ${option:+"$option"} \
         signers "$needed" "$(<id)" receipt "copy$end"
 }
 # after CHANGE STATUS TEXT...: the check of a fresh copy ends so, and prints only plain text.
 after() (
     cd "$(mktemp -dp .)" || exit
-    tar xf "$PACKAGE"/tests/e2e/receipt-1.tar.gz
+    tar xf "$PACKAGE"/receipt-1.tar.gz
     eval "$1"
     status=0
     said=$(set +x; check 2>&1) || status=$?

@@ -61,7 +61,8 @@ impl Recipes {
 
 /// Commands that do what systemd does to start a service of `scripts/units`.
 pub(super) fn service(name: &str) -> Result<String> {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../units/{name}.service"));
+    let path =
+        Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../../scripts/units/{name}.service"));
     let unit = fs::read_to_string(path).context(name.to_owned())?.replace("\\\n", " ");
     let (mut lines, mut commands) = (vec!["set -f".to_owned()], Vec::new());
     for (key, value) in unit.lines().filter_map(|line| line.split_once('=')) {

@@ -17,7 +17,7 @@ mod console;
 mod crashes;
 mod custody;
 mod damage;
-#[path = "../../../../bftfs-mount/tests/mount/effort.rs"]
+#[path = "../../bftfs-mount/tests/mount/effort.rs"]
 mod effort;
 mod ending;
 mod evidence;
@@ -38,7 +38,7 @@ mod liars;
 mod library;
 mod limits;
 // The process that locks is the same as in the tests of the mount.
-#[path = "../../../../bftfs-mount/tests/mount/locker.rs"]
+#[path = "../../bftfs-mount/tests/mount/locker.rs"]
 mod locker;
 mod locks;
 mod long;
@@ -63,7 +63,7 @@ mod small_disk;
 mod snapshots;
 mod stalls;
 mod testbed;
-#[path = "../../../../bftfs-mount/tests/mount/timing.rs"]
+#[path = "../../bftfs-mount/tests/mount/timing.rs"]
 mod timing;
 mod tools;
 mod transcript;

@@ -37,7 +37,7 @@ const RELEASE_0_4_0: &str = "e2ca6283";
 const OUTDATED: &str = "a later version of this program";
 
 pub(crate) fn released(commit: &str) -> Result<PathBuf> {
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../release");
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../scripts/release");
     let output = Command::new(script).arg(commit).output()?;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     Ok(String::from_utf8(output.stdout)?.trim_end().into())

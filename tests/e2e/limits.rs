@@ -15,7 +15,7 @@ use crate::lab::with_cluster;
 use crate::locker::Locker;
 use crate::memory::peak;
 
-const PAGE: &str = include_str!("../../../../docs/limits.md");
+const PAGE: &str = include_str!("../../docs/limits.md");
 /// No process needs more for any of this.
 const MEMORY_BYTES_MAX: u64 = 256 << 20;
 const ENOLCK: &str = "error 37";

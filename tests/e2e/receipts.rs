@@ -14,14 +14,14 @@ const PACKAGE: &str = env!("CARGO_MANIFEST_DIR");
 pub(crate) fn prelude(lab: &Lab) -> Result<String> {
     let node = find("bftfs-node")?;
     Ok(format!(
-        r#"PATH="$(dirname {node:?}):$PATH:{PACKAGE}/.." cluster={:?} who=admin
+        r#"PATH="$(dirname {node:?}):$PATH:{PACKAGE}/../../scripts" cluster={:?} who=admin
         keys() {{
             echo --cluster $cluster/cluster.toml --cert $cluster/client-$who/client.crt \
                 --key $cluster/client-$who/client.key
         }}
         admin() {{ bftfs-node admin $(keys) "$@"; }}
         id=$(sed -n 's/^id = "\(.*\)"/\1/p' $cluster/cluster.toml)
-        fixture() {{ tar xf {PACKAGE:?}/tests/e2e/receipt-1.tar.gz; }}
+        fixture() {{ tar xf {PACKAGE:?}/receipt-1.tar.gz; }}
         "#,
         lab.cluster.dir()
     ))
@@ -38,7 +38,7 @@ pub(crate) fn on_a_mount(script: &str) {
 #[test]
 fn the_kept_receipt_is_accepted_and_no_change_of_it() -> Result<()> {
     let (_alone, dir) = alone();
-    let script = r#". "$PACKAGE"/tests/e2e/checker.sh"#;
+    let script = r#". "$PACKAGE"/checker.sh"#;
     run_script(Command::new("bash").current_dir(dir.path()).env("PACKAGE", PACKAGE), script)
 }
 

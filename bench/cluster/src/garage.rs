@@ -15,7 +15,7 @@ use anyhow::{Context as _, Result, ensure};
 pub use self::proxy::{BucketFault, Proxy};
 use crate::ports::free_ports;
 
-const SCRIPT: &str = include_str!("../../garage");
+const SCRIPT: &str = include_str!("../../../scripts/garage");
 
 /// Writes a file of settings that only its owner can read, as replicas and backups demand.
 pub fn write_private(path: &Path, text: &str) -> io::Result<()> {

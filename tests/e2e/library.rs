@@ -4,7 +4,7 @@ mod locks;
 mod long;
 mod open;
 #[expect(dead_code, reason = "its main is not called")]
-#[path = "../../../../bftfs-proto/client/examples/shared_log.rs"]
+#[path = "../../bftfs-proto/client/examples/shared_log.rs"]
 mod shared_log;
 
 use std::fs::{self, File};
