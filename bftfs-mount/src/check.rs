@@ -9,6 +9,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bftfs_fs::{Call, Credentials, Operation};
+use bftfs_net::LinkFailure;
 use bftfs_net::client::Readiness;
 use bftfs_net::input::printable;
 use bftfs_net::{ClientHandle, ClusterFile, Identity};
@@ -83,9 +84,14 @@ fn replicas(cluster: &ClusterFile, readiness: &Readiness) -> String {
     let mut lines = String::new();
     for (id, member) in (0..).map(ReplicaId).zip(&cluster.replicas) {
         let missing = readiness.missing.iter().find(|(missing, _)| *missing == id);
-        let address = format!("{}: ", member.address);
-        let state = missing.map_or("answers", |(_, why)| why.trim_start_matches(&address));
-        let _ = writeln!(lines, "replica {id:<4} {address}{state}");
+        let state = missing.map_or_else(
+            || "answers".into(),
+            |(_, why)| {
+                let address = why.address.filter(|dialled| *dialled != member.address);
+                LinkFailure { address, ..why.clone() }.to_string()
+            },
+        );
+        let _ = writeln!(lines, "replica {id:<4} {}: {state}", member.address);
     }
     lines
 }

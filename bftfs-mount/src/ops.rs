@@ -116,7 +116,11 @@ impl<B: Backend> Operated for OperatedMount<B> {
             ready: readiness.is_ready(),
             replicas: readiness.to_string(),
             connected: readiness.answered.iter().map(|id| id.0).collect(),
-            missing: readiness.missing.into_iter().map(|(id, why)| (id.0, why)).collect(),
+            missing: readiness
+                .missing
+                .into_iter()
+                .map(|(id, why)| (id.0, why.to_string()))
+                .collect(),
             open_files: self.volume.session().open_files(),
             cpu_us: cpu.tv_sec * 1_000_000 + cpu.tv_nsec / 1000,
             log_lines_dropped: bftfs_ops::log::dropped_lines(),

@@ -60,6 +60,35 @@ pub enum Reject {
     Choice,
 }
 
+impl Reject {
+    /// Whether no correct member of this kind gives this reason.
+    #[must_use]
+    pub const fn is_fault_of(self, sender: Principal) -> bool {
+        let is_replica = matches!(sender, Principal::Replica(_));
+        match self {
+            Self::Size | Self::Malformed | Self::Shape => true,
+            // A replica that does not know a client yet rejects its role, and a client with a wrong
+            // id in its cluster file makes wrong MACs.
+            Self::Mac
+            | Self::Role
+            | Self::Conflict
+            | Self::Hash
+            | Self::Testimony
+            | Self::Choice => is_replica,
+            // A replica may have passed on the request of a client.
+            Self::Signature => !is_replica,
+            // A message was late or repeated, or a clock is wrong.
+            Self::View
+            | Self::Watermark
+            | Self::Time
+            | Self::Quota
+            | Self::Stale
+            | Self::Damaged
+            | Self::Unasked => false,
+        }
+    }
+}
+
 /// Returns a digest of `fields`, each preceded by its length, for one kind of object in one
 /// cluster.
 ///

@@ -152,6 +152,24 @@ impl fmt::Debug for Principal {
     }
 }
 
+impl Principal {
+    /// Reads what [`fmt::Display`] has written, as in the JSON of a status.
+    #[must_use]
+    pub fn parse(text: &str) -> Option<Self> {
+        match text.split_once(' ')? {
+            ("replica", id) => Some(Self::Replica(ReplicaId(id.parse().ok()?))),
+            ("client", id) => Some(Self::Client(ClientId(id.parse().ok()?))),
+            _ => None,
+        }
+    }
+
+    /// Whether it is no replica.
+    #[must_use]
+    pub const fn is_client(self) -> bool {
+        matches!(self, Self::Client(_))
+    }
+}
+
 impl fmt::Display for Principal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -36,7 +36,9 @@ use crate::members::MemberWatch;
 use crate::ops::organisations::Organisations;
 use crate::ops::stall::Stall;
 use crate::ops::watch::Watch;
-use crate::ops::{Agreed, CA, Order, Purging, Reception, StatusReport, Verdict, caught, cpu_us};
+use crate::ops::{
+    Agreed, Faults, Holder, Order, Purging, Reception, StatusReport, Verdict, cpu_us,
+};
 use crate::site::site;
 use crate::startup::Node;
 use crate::writer::{BlockServer, Done, JournalWriter};
@@ -429,8 +431,8 @@ impl Driver {
         let outbox = self.replica.outbox();
         let waits = outbox.durable_to() < outbox.appended() || !self.replica.takes_messages();
         self.watch.review_own(now, self.me.0, waits.then_some(outbox.durable_to().0));
-        self.witness
-            .note(|| caught(&self.replica.status().rejects_by, &self.links.counters().rejects));
+        let faults = || Faults::among(self.replica.rejects(), &self.links.counters().bad_frames);
+        self.witness.note(|| faults().named());
     }
 
     /// About how many files are open, and their limit. Counting them would take too long.
@@ -530,7 +532,7 @@ impl Driver {
         let own_days = self.identity.presented_days(self.ca.is_none());
         let ca_days = self.ca.as_deref().map(days_left);
         let seen = self.links.certificate_days().into_iter();
-        let seen = seen.map(|(member, days)| (member.to_string(), days));
+        let seen = seen.map(|(member, days)| (Holder::Member(member), days));
         let (replica, counters) = (self.replica.status(), self.links.counters());
         let (sent, received) = (counters.total_sent(), counters.total_received());
         let now = self.clock.now().wall;
@@ -560,7 +562,7 @@ impl Driver {
                 &self.organisations,
                 now,
             ),
-            connected: self.links.connected().iter().map(ToString::to_string).collect(),
+            connected: self.links.connected(),
             messages_sent: sent.messages,
             messages_received: received.messages,
             bytes_sent: sent.bytes,
@@ -569,11 +571,11 @@ impl Driver {
             cpu_us: cpu_us(),
             log_lines_dropped: bftfs_ops::log::dropped_lines(),
             certificate_days: ca_days.into_iter().fold(own_days, Option::min),
-            certificates: seen.chain(ca_days.flatten().map(|days| (CA.into(), days))).collect(),
+            certificates: seen.chain(ca_days.flatten().map(|days| (Holder::Ca, days))).collect(),
             disk: self.replica.disk(),
             store: self.blocks.report(),
             store_read_bytes: self.blocks.read_bytes(),
-            caught: caught(&replica.rejects_by, &counters.rejects),
+            caught: Faults::among(self.replica.rejects(), &counters.bad_frames),
             proofs: self.witness.proofs().clone(),
             replica,
             counters,

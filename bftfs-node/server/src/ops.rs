@@ -3,6 +3,7 @@
 
 mod approvals;
 mod measure;
+mod members;
 pub(crate) mod organisations;
 mod report;
 mod room;
@@ -22,8 +23,10 @@ use tokio::sync::{mpsc, oneshot};
 use tracing::info;
 
 pub use approvals::joint_approvals;
-pub(crate) use report::{Agreed, CA, StatusReport, caught, cpu_us};
-pub use report::{Caught, Purging};
+pub use members::Caught;
+pub(crate) use members::{Faults, Holder};
+pub use report::Purging;
+pub(crate) use report::{Agreed, StatusReport, cpu_us};
 pub use verdict::{Health, Verdict};
 pub use views::view_name;
 

@@ -13,6 +13,7 @@ use bftfs_node_server::ops::{Caught, Verdict, view_name};
 use bftfs_node_server::reservations::ReservationReport;
 use bftfs_ops::{OperatorCommand, ask};
 use bftfs_proto::replica::{DelayingClient, SlowPrimary};
+use bftfs_proto::types::Principal;
 use bftfs_store::{ColdEncryption, ColdReport};
 use comfy_table::{Table, presets};
 use serde::Deserialize;
@@ -174,7 +175,8 @@ impl Seen {
             let who = self.named(&format!("client {id}"));
             line("delays", format!("by {who}: {}", or_none(&causes.collect::<Vec<_>>())));
         }
-        let clients = self.connected.iter().filter(|who| who.starts_with("client"));
+        let clients = self.connected.iter();
+        let clients = clients.filter(|who| Principal::parse(who).is_some_and(Principal::is_client));
         line("connected", or_none(&clients.map(|who| self.named(who)).collect::<Vec<_>>()));
         if let Some(Capacity { bytes, used_bytes, inodes, used_inodes, .. }) = self.capacity {
             let (used, all) = (mebibytes(used_bytes), mebibytes(bytes));

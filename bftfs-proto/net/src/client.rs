@@ -24,10 +24,9 @@ use tracing::{info, warn};
 use crate::clock::{Clock, nanos};
 use crate::cluster_file::{ClusterFile, ClusterFileError};
 use crate::counters::CounterReport;
+use crate::failure::{LinkError, LinkFailure};
 use crate::identity::{Identity, IdentityError};
-use crate::links::closed::{REVOKED, STRANGER, UNSENT, WRONG_ID};
 use crate::links::{Event, Events, Links, LinksError};
-use crate::version::OTHER_ID;
 
 /// Inputs that are handled before outputs are sent, so that messages are sent in batches.
 const INPUTS_MAX: usize = 64;
@@ -81,7 +80,7 @@ pub struct Readiness {
     /// Replicas that answered.
     pub answered: Vec<ReplicaId>,
     /// Replicas that did not answer, with the reason if it is known.
-    pub missing: Vec<(ReplicaId, String)>,
+    pub missing: Vec<(ReplicaId, LinkFailure)>,
     /// How many replicas are needed.
     pub quorum: usize,
 }
@@ -96,7 +95,11 @@ impl Readiness {
     /// Whether a quorum says that this client's key was revoked or replaced.
     #[must_use]
     pub fn is_revoked(&self) -> bool {
-        self.missing.iter().filter(|(_, why)| why.ends_with(REVOKED)).count() >= self.quorum
+        self.is_said_by_quorum(&LinkError::Revoked)
+    }
+
+    fn is_said_by_quorum(&self, error: &LinkError) -> bool {
+        self.missing.iter().filter(|(_, why)| why.error == *error).count() >= self.quorum
     }
 }
 
@@ -114,18 +117,18 @@ impl fmt::Display for Readiness {
             write!(f, "; replica {id} did not ({why})")?;
         }
         write!(f, "; a quorum of {} is needed", self.quorum)?;
-        let is_refusal =
-            |why: &str| [STRANGER, REVOKED, WRONG_ID, UNSENT].iter().any(|it| why.contains(it));
-        let is_unheard =
-            self.answered.is_empty() && !self.missing.iter().any(|(_, why)| is_refusal(why));
+        let is_refusal = |(_, why): &(_, LinkFailure)| {
+            use LinkError::{Revoked, Stranger, Unsent, WrongId};
+            matches!(why.error, Stranger | Revoked | WrongId(_) | Unsent(_))
+        };
+        let is_unheard = self.answered.is_empty() && !self.missing.iter().any(is_refusal);
         if is_unheard {
             f.write_str(
                 ". Firewalls must pass UDP, not TCP. If the replicas have other addresses now, ask \
                  an administrator for a current cluster file",
             )?;
         }
-        let others = self.missing.iter().filter(|(_, why)| why.contains(OTHER_ID)).count();
-        if is_unheard || others >= self.quorum {
+        if is_unheard || self.is_said_by_quorum(&LinkError::OtherCluster) {
             f.write_str(
                 ". If the cluster was restored, a user gives its new file to `bftfs-certs follow`. \
                  A replica's machine runs `bftfs-certs prepare-restore` instead: see \
@@ -715,11 +718,10 @@ impl Driver {
         let failures = self.links.failures();
         let all = (0_u32..).take(self.links.replicas()).map(ReplicaId);
         let missing = all.filter(|id| !self.connected.contains(id));
-        let why =
-            |id: &ReplicaId| failures.get(id).map_or("no answer yet", String::as_str).to_owned();
+        let why = |id| failures.get(&id).cloned().unwrap_or_else(|| LinkError::Pending.into());
         Readiness {
             answered: self.connected.iter().copied().collect(),
-            missing: missing.map(|id| (id, why(&id))).collect(),
+            missing: missing.map(|id| (id, why(id))).collect(),
             quorum: self.quorum(),
         }
     }

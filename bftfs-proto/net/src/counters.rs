@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use bftfs_proto::auth::Reject;
 use bftfs_proto::message::Message;
 use bftfs_proto::types::Principal;
 use serde::Serialize;
@@ -32,6 +33,9 @@ pub struct CounterReport {
     pub received: BTreeMap<&'static str, Tally>,
     /// Refusals, by sender and reason. Failed handshakes are attributed to `nobody`.
     pub rejects: BTreeMap<String, u64>,
+    /// Those of them that are about frames.
+    #[serde(skip)]
+    pub bad_frames: BTreeMap<(Option<Principal>, Reject), u64>,
     /// Messages that were not sent because the peer's queue was full or the peer was not connected.
     pub unsent: BTreeMap<String, u64>,
 }
@@ -62,6 +66,7 @@ struct Counts {
     sent: BTreeMap<&'static str, Tally>,
     received: BTreeMap<&'static str, Tally>,
     rejects: BTreeMap<(Option<Principal>, String), u64>,
+    bad_frames: BTreeMap<(Option<Principal>, Reject), u64>,
     unsent: BTreeMap<Principal, u64>,
 }
 
@@ -87,9 +92,16 @@ impl Counters {
         *self.counts().rejects.entry((peer, reason.into())).or_default() += 1;
     }
 
+    pub(crate) fn bad_frame(&self, peer: Option<Principal>, reject: Reject) {
+        *self.counts().bad_frames.entry((peer, reject)).or_default() += 1;
+        self.reject(peer, format!("{reject:?}"));
+    }
+
     /// Forgets what was counted against a member whose place another one has now.
     pub(crate) fn forgive(&self, peer: Principal) {
-        self.counts().rejects.retain(|(of, _), _| *of != Some(peer));
+        let mut counts = self.counts();
+        counts.rejects.retain(|(of, _), _| *of != Some(peer));
+        counts.bad_frames.retain(|(of, _), _| *of != Some(peer));
     }
 
     pub(crate) fn unsent(&self, peer: Principal, messages: u64) {
@@ -108,6 +120,7 @@ impl Counters {
             sent: counts.sent.clone(),
             received: counts.received.clone(),
             rejects: counts.rejects.iter().map(reject).collect(),
+            bad_frames: counts.bad_frames.clone(),
             unsent: counts.unsent.iter().map(|(peer, n)| (peer.to_string(), *n)).collect(),
         }
     }

@@ -10,6 +10,7 @@ pub mod compression;
 pub mod counters;
 #[cfg(feature = "clap")]
 pub mod dir_option;
+mod failure;
 mod frame;
 pub mod hosts;
 pub mod identity;
@@ -28,6 +29,7 @@ mod version;
 pub use client::{AnswerCache, ClientHandle};
 pub use clock::Clock;
 pub use cluster_file::{ClusterFile, Durability};
+pub use failure::{LinkError, LinkFailure};
 pub use identity::Identity;
 #[cfg(feature = "byzantine")]
 pub use links::Forged;

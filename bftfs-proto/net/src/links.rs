@@ -7,7 +7,7 @@
 
 mod accept;
 mod arrivals;
-pub(crate) mod closed;
+mod closed;
 mod compressing;
 mod connection;
 mod dial;
@@ -44,6 +44,7 @@ use tracing::warn;
 
 use crate::cluster_file::ClusterFile;
 use crate::counters::{CounterReport, Counters, kind};
+use crate::failure::{LinkError, LinkFailure};
 use crate::frame::{Encoded, prime_allocator};
 use crate::identity::{Certificate, Identity, IdentityError};
 use crate::members::{Members, Standing};
@@ -140,7 +141,7 @@ struct Peers {
     /// Replicas whose keys are not known yet.
     strangers: BTreeMap<ReplicaId, Arc<Connection>>,
     /// Why the last attempt to dial each replica failed.
-    failures: BTreeMap<ReplicaId, String>,
+    failures: BTreeMap<ReplicaId, LinkFailure>,
     /// The replicas that have answered a call with the key that was pinned then.
     reached: BTreeSet<ReplicaId>,
     /// The addresses to which replicas are being moved.
@@ -493,9 +494,10 @@ impl Links {
     /// Returns why the last attempt to dial each replica failed, or in what the cluster file of one
     /// that dialled differs, for replicas that are not connected.
     #[must_use]
-    pub fn failures(&self) -> BTreeMap<ReplicaId, String> {
+    pub fn failures(&self) -> BTreeMap<ReplicaId, LinkFailure> {
         let mut failures = self.shared.peers().failures.clone();
-        failures.extend(self.shared.members.out_of_reach());
+        let lost = self.shared.members.out_of_reach().into_iter();
+        failures.extend(lost.map(|(id, why)| (id, LinkError::Other(why).into())));
         failures
     }
 
@@ -522,15 +524,15 @@ impl Links {
 
 impl Shared {
     /// Closes a new connection unless its ends share a wire version, the cluster and its settings.
-    fn check_version(&self, quic: quinn::Connection) -> Result<quinn::Connection, String> {
+    fn check_version(&self, quic: quinn::Connection) -> Result<quinn::Connection, LinkError> {
         let Some(reason) = self.protocols.mismatch(&quic) else { return Ok(quic) };
         // The end that dials notes its failures by itself.
         if let Some(leaf) = connection::leaf(&quic).filter(|_| quic.side().is_server())
             && let Ok(Principal::Replica(id)) = self.members.find(&leaf)
         {
-            self.peers().failures.insert(id, reason.clone());
+            self.peers().failures.insert(id, reason.clone().into());
         }
-        quic.close(Code::Mismatch.into(), reason.as_bytes());
+        quic.close(Code::Mismatch.into(), reason.to_string().as_bytes());
         Err(reason)
     }
 
@@ -597,10 +599,10 @@ impl Shared {
         }
     }
 
-    fn note_failure(&self, target: ReplicaId, reason: &str) {
-        let old = self.peers().failures.insert(target, reason.to_owned());
+    fn note_failure(&self, target: ReplicaId, reason: &LinkFailure) {
+        let old = self.peers().failures.insert(target, reason.clone());
         // The dialler keeps trying; log each reason only once.
-        if old.is_none_or(|old| old != reason) {
+        if old.is_none_or(|old| old != *reason) {
             warn!("no connection to replica {target}: {reason}");
         }
     }

@@ -8,6 +8,7 @@ use bftfs_proto::{Digest, codec};
 use quinn::crypto::rustls::HandshakeData;
 
 use crate::cluster_file::ClusterFile;
+use crate::failure::LinkError;
 
 /// What `--version` prints after the name of a program: the release, and the newest formats and
 /// level that it knows.
@@ -29,10 +30,6 @@ const FIRST: &str = "bftfs/1";
 /// The name of a handshake that only shows certificates. Releases up to 0.4.0 refuse it.
 pub(crate) const SHOWING: &str = "bftfs certificates";
 
-/// Both ends read this.
-pub(crate) const OTHER_ID: &str =
-    "its cluster has another id: one of the two has an old cluster file";
-
 /// Hexadecimal digits of a digest of settings. It tells mistakes, and proves nothing.
 const SETTINGS_DIGITS: usize = 16;
 
@@ -40,7 +37,7 @@ const SETTINGS_DIGITS: usize = 16;
 /// others are there so that both ends learn why there is none, which a handshake that fails does
 /// not tell: each has its reason, in words that are true at both ends.
 #[derive(Debug)]
-pub(crate) struct Protocols(Vec<(String, Option<String>)>);
+pub(crate) struct Protocols(Vec<(String, Option<LinkError>)>);
 
 impl Protocols {
     pub(crate) fn new(file: &ClusterFile, me: Principal) -> Self {
@@ -54,13 +51,15 @@ impl Protocols {
             }
             names.push((format!("{version} {}", file.id), None));
         }
-        names.extend(SPOKEN.iter().map(|version| ((*version).into(), Some(OTHER_ID.into()))));
+        names.extend(
+            SPOKEN.iter().map(|version| ((*version).into(), Some(LinkError::OtherCluster))),
+        );
         let too_old = format!(
             "one end speaks {FIRST} (release 0905bbe) and the other {}. Upgrade the mounts and \
              move the cluster's data with `bftfs-node export`, as docs/upgrading.md describes",
             SPOKEN[0]
         );
-        names.push((FIRST.into(), Some(too_old)));
+        names.push((FIRST.into(), Some(LinkError::Other(too_old))));
         Self(names)
     }
 
@@ -69,10 +68,10 @@ impl Protocols {
     }
 
     /// Why a connection must not be used.
-    pub(crate) fn mismatch(&self, quic: &quinn::Connection) -> Option<String> {
+    pub(crate) fn mismatch(&self, quic: &quinn::Connection) -> Option<LinkError> {
         let chosen = chosen_name(quic);
         let found = self.0.iter().find(|(name, _)| name.as_bytes() == chosen);
-        found.map_or_else(|| Some(OTHER_ID.to_owned()), |(_, reason)| reason.clone())
+        found.map_or(Some(LinkError::OtherCluster), |(_, reason)| reason.clone())
     }
 }
 
@@ -115,7 +114,7 @@ fn is_one_of(quic: &quinn::Connection, versions: &[&str]) -> bool {
 
 /// A name with a digest of all settings, then one without the last setting, and so on. The first
 /// that two replicas share tells the first setting in which they differ.
-fn with_settings(version: &str, file: &ClusterFile) -> Vec<(String, Option<String>)> {
+fn with_settings(version: &str, file: &ClusterFile) -> Vec<(String, Option<LinkError>)> {
     // Only in a joint cluster do their keys stay in the file.
     let admins = file.clients.iter().filter(|(_, client)| client.admin);
     let admins: Vec<_> = admins.map(|(id, it)| (id, file.is_joint().then_some(it.key))).collect();
@@ -131,7 +130,7 @@ fn with_settings(version: &str, file: &ClusterFile) -> Vec<(String, Option<Strin
     let (mut names, mut digest) = (Vec::new(), Digest::of(&file.id.0));
     for (field, value) in settings {
         let reason = format!("the cluster files of the two replicas differ in {field}");
-        names.push((name(digest), Some(reason)));
+        names.push((name(digest), Some(LinkError::Other(reason))));
         digest = Digest::of(&[&digest.0[..], &value].concat());
     }
     names.push((name(digest), None));

@@ -478,7 +478,9 @@ async fn a_new_ca_is_trusted_without_a_restart_and_then_alone() {
     let bob = Node::client(&dir, "bob");
     let refused = |why: &String| why.contains("certificate of another authority");
     support::until(|| zero.links.counters().rejects.keys().any(refused)).await;
-    let told = |why: &String| why.contains("it does not trust the CA of our certificate");
+    let told = |why: &bftfs_net::LinkFailure| {
+        why.to_string().contains("it does not trust the CA of our certificate")
+    };
     support::until(|| bob.links.failures().values().any(told)).await;
 }
 
@@ -490,7 +492,9 @@ async fn a_client_with_the_file_of_another_cluster_is_told() {
     let alice = Node::client(&dir, "alice");
     support::until(|| {
         let failures = alice.links.failures();
-        failures.get(&ReplicaId(0)).is_some_and(|why| why.contains("its cluster has another id"))
+        failures
+            .get(&ReplicaId(0))
+            .is_some_and(|why| why.to_string().contains("its cluster has another id"))
     })
     .await;
 }
@@ -531,7 +535,10 @@ async fn a_client_tells_the_first_release_from_another_cluster() {
         let dir = Dir::new(1);
         let _zero = support::accept_only(&dir, name);
         let mut alice = Node::client(&dir, "alice");
-        support::until(|| alice.links.failures().values().any(|why| why.contains(told))).await;
+        support::until(|| {
+            alice.links.failures().values().any(|why| why.to_string().contains(told))
+        })
+        .await;
         assert!(alice.events.try_recv().is_none(), "there was no link");
     }
 }

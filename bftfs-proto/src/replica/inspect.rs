@@ -9,10 +9,11 @@ use alloc::vec::Vec;
 use bftfs_state::{Digest, Tree};
 use serde::{Deserialize, Serialize};
 
+use crate::auth::Reject;
 use crate::members::Members;
 use crate::message::{Checkpoint, Fetch, StateRoot, Succession};
 use crate::service::Service;
-use crate::types::{Object, Seq, View, Wall};
+use crate::types::{Object, Principal, Seq, View, Wall};
 
 use super::delays::DelayingClient;
 use super::peers::PeerStatus;
@@ -125,6 +126,12 @@ pub struct ExecutedBatch<'a> {
 }
 
 impl<S: Service> Replica<S> {
+    /// Counts the rejected messages by sender, if that is known, and reason.
+    #[must_use]
+    pub fn rejects(&self) -> &BTreeMap<(Option<Principal>, Reject), u64> {
+        self.offences.rejects()
+    }
+
     /// Returns the replica's status.
     #[must_use]
     pub fn status(&self) -> ReplicaStatus {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use bftfs_fs::Capacity;
 use bftfs_ops::metrics::Metrics;
+use bftfs_proto::types::{Principal, ReplicaId};
 use bftfs_store::ColdEncryption;
 
 use super::report::{Agreed, StatusReport};
@@ -108,9 +109,9 @@ pub(super) fn process(report: &StatusReport, metrics: &mut Metrics) {
 
 /// What it knows of other members.
 pub(super) fn peers(report: &StatusReport, metrics: &mut Metrics) {
-    let others = (0..report.replicas as u64).filter(|id| *id != u64::from(report.replica.id));
-    for peer in others.map(|id| format!("replica {id}")) {
-        let connected = report.connected.contains(&peer);
+    let others = (0..).take(report.replicas).filter(|id| *id != report.replica.id);
+    for peer in others.map(|id| Principal::Replica(ReplicaId(id))) {
+        let (connected, peer) = (report.connected.contains(&peer), peer.to_string());
         metrics.flag("peer_connected", "Whether it is connected", &[("peer", &peer)], connected);
     }
     for id in (0_u32..).take(report.replicas) {
@@ -120,7 +121,7 @@ pub(super) fn peers(report: &StatusReport, metrics: &mut Metrics) {
         let help = "Whether it is behind and executes nothing";
         metrics.flag("peer_stalled", help, &labels, found.stalled.contains(&id));
     }
-    let clients = report.connected.iter().filter(|who| who.starts_with("client")).count();
+    let clients = report.connected.iter().filter(|who| who.is_client()).count();
     metrics.gauge("clients_connected", "Connected clients", &[], number(clients as u64));
     for client in &report.replica.delaying_clients {
         let help = "For how long a client that `status` names has delayed others in two minutes";
@@ -142,11 +143,12 @@ pub(super) fn peers(report: &StatusReport, metrics: &mut Metrics) {
     for (owner, days) in &report.certificates {
         let help = "Time until the certificate that was seen last expires, in whole days";
         let seconds = 86400.0 * f64::from(i32::try_from(*days).unwrap_or(i32::MAX));
-        metrics.gauge("seen_certificate_validity_seconds", help, &[("owner", owner)], seconds);
+        let labels = [("owner", &*owner.to_string())];
+        metrics.gauge("seen_certificate_validity_seconds", help, &labels, seconds);
     }
     let help = "Proofs against faulty members, which `bftfs-node evidence` shows";
     metrics.gauge("proofs", help, &[], number(report.proofs.len() as u64));
-    for (peer, reasons) in &report.caught {
+    for (peer, reasons) in &report.caught.named() {
         for (why, n) in reasons {
             let help = "Messages that no correct member sends";
             metrics.count("peer_faults", help, &[("peer", peer), ("reason", why)], *n);

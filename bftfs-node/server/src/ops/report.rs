@@ -7,9 +7,9 @@ use bftfs_fs::history::{history, holds_taken, reservations};
 use bftfs_fs::policy::DiskReport;
 use bftfs_fs::{Capacity, DiskSpace, agreed_capacity, approvals, registry, reported_disk};
 use bftfs_host::CheckpointRequests;
-use bftfs_net::Links;
 use bftfs_net::counters::CounterReport;
 use bftfs_net::input::printable;
+use bftfs_net::{LinkFailure, Links};
 use bftfs_proto::config::{CHECKPOINT_INTERVAL_SEQS, quorum};
 use bftfs_proto::replica::ReplicaStatus;
 use bftfs_proto::types::{ClientId, Principal, ReplicaId, Wall};
@@ -18,6 +18,7 @@ use bftfs_store::StoreReport;
 use rustix::time::{ClockId, clock_gettime};
 use serde::Serialize;
 
+use super::members::{self, Faults, Holder};
 use super::organisations::Organisations;
 use super::room::{LowRoom, Packs};
 use super::stall::Stall;
@@ -30,8 +31,6 @@ use crate::reservations::ReservationReport;
 
 /// The lag above which a replica is not ready, in batches.
 const LAG_MAX: u64 = CHECKPOINT_INTERVAL_SEQS;
-/// The owner of the CA's certificate in a report.
-pub(crate) const CA: &str = "CA";
 const STALLED: &str = "it is stalled: check its disk and log";
 
 /// The state of a replica and its counters since the start.
@@ -64,7 +63,7 @@ pub(crate) struct StatusReport {
     pub(crate) other_origins: BTreeSet<u32>,
     /// Why there is no link to a replica, as far as that is known. The verdict says it.
     #[serde(skip)]
-    pub(crate) link_failures: BTreeMap<ReplicaId, String>,
+    pub(crate) link_failures: BTreeMap<ReplicaId, LinkFailure>,
     /// How many more faults the cluster can take, and what is to be done.
     pub(crate) verdict: Verdict,
     #[serde(flatten)]
@@ -75,8 +74,8 @@ pub(crate) struct StatusReport {
     pub(crate) time_ahead_secs: u64,
     #[serde(flatten)]
     pub(crate) agreed: Agreed,
-    /// The members that are connected, such as "replica 2" and "client 1".
-    pub(crate) connected: BTreeSet<String>,
+    #[serde(serialize_with = "members::names")]
+    pub(crate) connected: BTreeSet<Principal>,
     pub(crate) messages_sent: u64,
     pub(crate) messages_received: u64,
     pub(crate) bytes_sent: u64,
@@ -89,13 +88,13 @@ pub(crate) struct StatusReport {
     /// Whole days until its certificate or that of the CA expires.
     pub(crate) certificate_days: Option<i64>,
     /// The same for the CA, and for the certificate that each member has shown last.
-    pub(crate) certificates: BTreeMap<String, i64>,
+    pub(crate) certificates: BTreeMap<Holder, i64>,
     pub(crate) disk: DiskReport,
     pub(crate) store: StoreReport,
     /// Bytes of blocks that were read from packs, except for scrubbing and cleaning.
     pub(crate) store_read_bytes: u64,
     /// Messages that no correct member sends, by sender and reason.
-    pub(crate) caught: Caught,
+    pub(crate) caught: Faults,
     /// The names of the proofs against members that `bftfs-node evidence` shows.
     pub(crate) proofs: BTreeSet<String>,
     pub(crate) counters: CounterReport,
@@ -216,15 +215,13 @@ impl StatusReport {
             let unreached = || self.findings.unreached.get(&id).cloned().map(Trouble::Unreached);
             Seat { trouble: self.trouble_of(id).or_else(unreached), disk }
         };
-        let is_faulty = |who: &&String| self.caught.contains_key(*who) || self.is_proven(who);
-        let faulty =
-            self.connected.iter().filter(|who| who.starts_with("client")).filter(is_faulty);
+        let is_faulty = |who: &Principal| self.caught.has(*who) || self.is_proven(*who);
+        let faulty = self.connected.iter().copied().filter(|who| who.is_client() && is_faulty(who));
         let late = self.agreed.history.schedules.iter().filter(|schedule| schedule.late);
         let low = self.agreed.reservations.iter().filter(|reservation| reservation.low);
-        let ca_days = self.certificates.get(CA);
-        let named = |(who, days): (&String, &i64)| {
-            let name = self.agreed.names.get(who).map(|name| format!(" ({})", printable(name)));
-            (format!("{who}{}", name.unwrap_or_default()), *days)
+        let ca_days = self.certificates.get(&Holder::Ca);
+        let named = |(who, days): (&Holder, &i64)| {
+            (*who, self.agreed.names.get(&who.to_string()).map(|name| printable(name)), *days)
         };
         let facts = Facts {
             seats: (0..).zip(&self.agreed.disks).map(seat).collect(),
@@ -232,7 +229,7 @@ impl StatusReport {
             heard: self.heard(),
             short_of_files: self.findings.short_of_files.clone(),
             low_room: self.low_room(),
-            faulty_clients: faulty.cloned().collect(),
+            faulty_clients: faulty.collect(),
             slow_primaries: self.replica.slow_primaries.clone(),
             delaying_clients: delaying.map(|it| (it.id, name_of(it.id).cloned())).collect(),
             lacks_recovery_bounds: self.replica.listening == Some(None) && self.hears_quorum(),
@@ -268,8 +265,8 @@ impl StatusReport {
         LowRoom::of(self.disk, packs, if history.snapshots > 0 { copy } else { 0 })
     }
 
-    fn is_proven(&self, who: &str) -> bool {
-        let prefix = format!("{}-", who.replace(' ', "-"));
+    fn is_proven(&self, who: Principal) -> bool {
+        let prefix = format!("{who}-").replace(' ', "-");
         self.proofs.iter().any(|name| name.starts_with(&prefix))
     }
 
@@ -279,14 +276,14 @@ impl StatusReport {
             let waits = why == self.why_not_begun();
             return Some(if waits { Trouble::Waiting(why) } else { Trouble::Unready(why) });
         }
-        let name = format!("replica {id}");
+        let member = Principal::Replica(ReplicaId(id));
         let peer = self.replica.peers.iter().find(|peer| peer.id == id);
         let why = match peer {
-            _ if self.is_proven(&name) => return Some(Trouble::Proven),
-            _ if self.caught.contains_key(&name) => return Some(Trouble::Caught),
-            _ if !self.connected.contains(&name) => {
+            _ if self.is_proven(member) => return Some(Trouble::Proven),
+            _ if self.caught.has(member) => return Some(Trouble::Caught),
+            _ if !self.connected.contains(&member) => {
                 let why = self.link_failures.get(&ReplicaId(id));
-                let why = why.filter(|why| !why.contains("no answer")).cloned();
+                let why = why.filter(|why| !why.error.is_silence()).map(ToString::to_string);
                 return Some(why.map_or(Trouble::Down, Trouble::Unlinked));
             }
             None => "it does not say how far it is",
@@ -340,9 +337,8 @@ impl StatusReport {
     }
 
     fn heard(&self) -> usize {
-        let peers = self.replica.peers.iter();
-        let heard = peers.filter(|peer| self.connected.contains(&format!("replica {}", peer.id)));
-        heard.count() + 1
+        let peers = self.replica.peers.iter().map(|peer| Principal::Replica(ReplicaId(peer.id)));
+        peers.filter(|peer| self.connected.contains(peer)).count() + 1
     }
 
     /// The number of batches that this replica has not executed although others have. At least one
@@ -356,63 +352,9 @@ impl StatusReport {
     }
 }
 
-/// Counts by member and reason.
-pub type Caught = BTreeMap<String, BTreeMap<String, u64>>;
-
-/// Reasons to reject a message that no correct replica gives. Others are normal: a message was late
-/// or repeated, a clock is wrong. A wrong signature may be that of a client whose request was
-/// passed on.
-const REPLICA_FAULTS: &[&str] =
-    &["Mac", "Malformed", "Shape", "Size", "Role", "Conflict", "Hash", "Testimony", "Choice"];
-/// The same for clients. A replica that does not know a client yet rejects its role, and one
-/// with a wrong id in its cluster file makes wrong MACs.
-const CLIENT_FAULTS: &[&str] = &["Malformed", "Shape", "Size", "Signature"];
-
-/// Selects the faults from what the core and the links rejected.
-pub(crate) fn caught(core: &Caught, links: &BTreeMap<String, u64>) -> Caught {
-    let core = core.iter().flat_map(|(who, reasons)| {
-        reasons.iter().map(move |(why, count)| (who.as_str(), why.as_str(), *count))
-    });
-    let links = links.iter().filter_map(|(reject, count)| {
-        let (who, why) = reject.split_once(": ")?;
-        Some((who, why, *count))
-    });
-    let mut caught = Caught::new();
-    for (who, why, count) in core.chain(links) {
-        let faults = if who.starts_with("replica") { REPLICA_FAULTS } else { CLIENT_FAULTS };
-        if who != "nobody" && faults.contains(&why) {
-            *caught.entry(who.to_owned()).or_default().entry(why.to_owned()).or_default() += count;
-        }
-    }
-    caught
-}
-
 /// Processor time of this process, in microseconds.
 pub(crate) fn cpu_us() -> u64 {
     let time = clock_gettime(ClockId::ProcessCPUTime);
     let seconds = u64::try_from(time.tv_sec).unwrap_or_default();
     seconds * 1_000_000 + u64::try_from(time.tv_nsec).unwrap_or_default() / 1000
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_what_no_correct_member_sends_is_a_fault() {
-        let reasons = |reasons: &[&str]| -> BTreeMap<String, u64> {
-            reasons.iter().map(|why| ((*why).to_owned(), 2)).collect()
-        };
-        let core = Caught::from([
-            ("replica 2".into(), reasons(&["Stale", "Conflict", "Signature", "Time"])),
-            ("client 1".into(), reasons(&["Signature", "Role"])),
-            ("nobody".into(), reasons(&["Signature"])),
-        ]);
-        let links = reasons(&["replica 2: Mac", "client 1: too many connections", "nobody: Mac"]);
-        let expected = Caught::from([
-            ("replica 2".into(), reasons(&["Conflict", "Mac"])),
-            ("client 1".into(), reasons(&["Signature"])),
-        ]);
-        assert_eq!(caught(&core, &links), expected);
-    }
 }

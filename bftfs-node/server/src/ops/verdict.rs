@@ -7,9 +7,10 @@ use bftfs_net::identity::RENEWAL_DAYS;
 use bftfs_net::input::printable;
 use bftfs_proto::config::quorum;
 use bftfs_proto::replica::SlowPrimary;
+use bftfs_proto::types::Principal;
 use serde::{Deserialize, Serialize};
 
-use super::report::CA;
+use super::Holder;
 use super::room::LowRoom;
 use crate::history::NO_DELEGATIONS;
 
@@ -76,7 +77,7 @@ pub(crate) struct Facts {
     pub(crate) heard: usize,
     pub(crate) short_of_files: Vec<u32>,
     pub(crate) low_room: LowRoom,
-    pub(crate) faulty_clients: Vec<String>,
+    pub(crate) faulty_clients: Vec<Principal>,
     pub(crate) slow_primaries: Vec<SlowPrimary>,
     /// The ids of the clients that make others wait here, with their names.
     pub(crate) delaying_clients: Vec<(u32, Option<String>)>,
@@ -91,7 +92,7 @@ pub(crate) struct Facts {
     pub(crate) cold_problem: Option<String>,
     pub(crate) certificate_days: Option<i64>,
     /// The owners of the other certificates, with the days left.
-    pub(crate) certificates: Vec<(String, i64)>,
+    pub(crate) certificates: Vec<(Holder, Option<String>, i64)>,
     /// The largest part of the bytes, inodes or memory that is in use, in percent.
     pub(crate) used_percent: u64,
     pub(crate) waiting_approvals: usize,
@@ -190,11 +191,21 @@ impl Facts {
     /// The certificates of others that expire soon. A client can go on showing an old one, so that
     /// leaves the cluster healthy.
     fn expiring(&self) -> impl Iterator<Item = (Health, String)> {
-        self.certificates.iter().filter(|(_, days)| *days < RENEWAL_DAYS).map(|(who, days)| {
-            let health = if who.starts_with("client") { Health::Good } else { Health::Warning };
-            let cure = if who == CA { "new-ca" } else { "renew" };
-            (health, format!("the certificate of {who} has {days} days left: `bftfs-certs {cure}`"))
-        })
+        self.certificates.iter().filter(|(.., days)| *days < RENEWAL_DAYS).map(
+            |(who, name, days)| {
+                let (health, cure) = match who {
+                    Holder::Ca => (Health::Warning, "new-ca"),
+                    Holder::Member(Principal::Replica(_)) => (Health::Warning, "renew"),
+                    Holder::Member(Principal::Client(_)) => (Health::Good, "renew"),
+                };
+                let who =
+                    name.as_ref().map_or_else(|| who.to_string(), |it| format!("{who} ({it})"));
+                (
+                    health,
+                    format!("the certificate of {who} has {days} days left: `bftfs-certs {cure}`"),
+                )
+            },
+        )
     }
 
     fn recovery(&self) -> Option<&'static str> {
@@ -418,12 +429,14 @@ mod tests {
 
     #[test]
     fn certificates_are_named_and_those_of_clients_leave_the_cluster_healthy() {
-        for (who, health, cure) in [
-            ("client 5 (alice)", Health::Good, "renew"),
-            ("replica 1", Health::Warning, "renew"),
-            (CA, Health::Warning, "new-ca"),
+        let member = |text| Holder::Member(Principal::parse(text).unwrap());
+        for (holder, name, who, health, cure) in [
+            (member("client 5"), Some("alice"), "client 5 (alice)", Health::Good, "renew"),
+            (member("replica 1"), None, "replica 1", Health::Warning, "renew"),
+            (Holder::Ca, None, "CA", Health::Warning, "new-ca"),
         ] {
-            let certificates = vec![("replica 2".into(), 30), (who.into(), 29)];
+            let certificates =
+                vec![(member("replica 2"), None, 30), (holder, name.map(Into::into), 29)];
             let verdict = Facts { certificates, ..cluster(4, &[]) }.verdict();
             let advice = format!("the certificate of {who} has 29 days left: `bftfs-certs {cure}`");
             assert_eq!((verdict.health, verdict.advice), (health, vec![advice]));

@@ -15,6 +15,7 @@ use tracing::{debug, warn};
 use super::closed::explain;
 use super::connection::{self, Connection};
 use super::{Code, Event, Shared, strangers};
+use crate::failure::LinkError;
 use crate::identity::replica_named;
 use crate::members::Unknown;
 use crate::version::{SHOWING, chosen_name};
@@ -51,7 +52,7 @@ async fn serve(shared: Arc<Shared>, incoming: Incoming, mut slot: Slot) {
         connected = handshake(incoming) => connected,
         _ = &mut slot.evicted => {
             shared.counters.reject(None, "too many handshakes");
-            Err("too many handshakes with this address".to_owned())
+            Err(LinkError::Other("too many handshakes with this address".into()))
         }
     };
     drop(slot);
@@ -87,10 +88,12 @@ async fn serve(shared: Arc<Shared>, incoming: Incoming, mut slot: Slot) {
     }
 }
 
-async fn handshake(incoming: Incoming) -> Result<quinn::Connection, String> {
+async fn handshake(incoming: Incoming) -> Result<quinn::Connection, LinkError> {
     let connecting = incoming.accept().map_err(|error| explain(&error))?;
     let timed = tokio::time::timeout(HANDSHAKE, connecting).await;
-    timed.map_err(|_| "the handshake took too long".to_owned())?.map_err(|error| explain(&error))
+    timed
+        .map_err(|_| LinkError::Other("the handshake took too long".into()))?
+        .map_err(|error| explain(&error))
 }
 
 /// The handshakes in progress.

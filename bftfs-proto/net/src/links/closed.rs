@@ -9,22 +9,16 @@ use quinn::{ConnectionError, TransportErrorCode};
 use rustix::io::Errno;
 
 use super::Code;
-use crate::version::OTHER_ID;
+use crate::failure::{LinkError, OTHER_ID};
 
 /// Characters of a peer's text that are quoted.
 const QUOTED_CHARS: usize = 200;
 
-/// What a replica means when it refuses a certificate that is valid.
-pub(crate) const STRANGER: &str =
-    "it does not know our key: if no replica does, an administrator has to admit it";
-pub(crate) const REVOKED: &str = "it says that our key was revoked or replaced";
 /// What a replica advises a client whose MACs are wrong.
-pub(crate) const WRONG_ID: &str = "correct its id in the cluster file, or else in client.entry";
-/// How a reason begins that lies with the own kernel.
-pub(crate) const UNSENT: &str = "this machine cannot send to it";
+pub(super) const WRONG_ID: &str = "correct its id in the cluster file, or else in client.entry";
 
-/// Explains to people why the kernel sends no packet.
-pub(super) fn unsent(error: &io::Error) -> String {
+/// Why the kernel sends no packet.
+pub(super) fn unsent(error: &io::Error) -> LinkError {
     let cause = match Errno::from_io_error(error) {
         Some(Errno::NETUNREACH | Errno::HOSTUNREACH | Errno::ADDRNOTAVAIL | Errno::AFNOSUPPORT) => {
             "there is no route: check this machine's network or VPN, and that it has that version \
@@ -34,9 +28,9 @@ pub(super) fn unsent(error: &io::Error) -> String {
             "this machine's firewall or VPN forbids it: let UDP to that address out"
         }
         Some(Errno::MSGSIZE) => "the MTU of the interface is too small: raise it to 1228 or more",
-        _ => return format!("{UNSENT}: {error}"),
+        _ => &error.to_string(),
     };
-    format!("{UNSENT}: {cause}")
+    LinkError::Unsent(cause.into())
 }
 
 /// Whether the peer reports that our access was revoked, either by closing a connection or by a TLS
@@ -77,39 +71,38 @@ fn is_about_ca(code: TransportErrorCode) -> bool {
     OTHER_CA.into_iter().any(|alert| code == TransportErrorCode::crypto(alert))
 }
 
-/// Explains to people why a connection was closed or not established.
-pub(super) fn explain(error: &ConnectionError) -> String {
-    match error {
-        ConnectionError::ApplicationClosed(close) => {
-            format!("the peer closed it: {}", quoted(&close.reason))
+/// Why a connection was closed or not established. Peers tell some causes only in words.
+pub(super) fn explain(error: &ConnectionError) -> LinkError {
+    use ConnectionError::{ApplicationClosed, ConnectionClosed, TransportError};
+    LinkError::Other(match error {
+        ApplicationClosed(close) if close.reason == OTHER_ID => return LinkError::OtherCluster,
+        ApplicationClosed(close) if close.reason.ends_with(WRONG_ID.as_bytes()) => {
+            return LinkError::WrongId(quoted(&close.reason));
         }
-        ConnectionError::ConnectionClosed(close)
+        ApplicationClosed(close) => format!("the peer closed it: {}", quoted(&close.reason)),
+        ConnectionClosed(close)
             if close.error_code == TransportErrorCode::crypto(NO_APPLICATION_PROTOCOL) =>
         {
-            OTHER_ID.into()
+            return LinkError::OtherCluster;
         }
-        ConnectionError::ConnectionClosed(close) if is_about_ca(close.error_code) => {
+        ConnectionClosed(close) if is_about_ca(close.error_code) => {
             "it does not trust the CA of our certificate: compare ca.crt on both machines".into()
         }
-        ConnectionError::TransportError(error) if is_about_ca(error.code) => {
+        TransportError(error) if is_about_ca(error.code) => {
             "its certificate is of a CA that we do not trust: compare ca.crt on both machines"
                 .into()
         }
-        ConnectionError::ConnectionClosed(_) if is_revoked(error) => REVOKED.into(),
-        ConnectionError::ConnectionClosed(close) if close.reason.ends_with(b"(Stranger))") => {
-            STRANGER.into()
+        ConnectionClosed(_) if is_revoked(error) => return LinkError::Revoked,
+        ConnectionClosed(close) if close.reason.ends_with(b"(Stranger))") => {
+            return LinkError::Stranger;
         }
-        ConnectionError::ConnectionClosed(close) => {
-            format!("the peer refused it: {}", refusal(&close.reason))
-        }
-        ConnectionError::TransportError(error) => {
-            format!("refused by us: {}", refusal(error.reason.as_bytes()))
-        }
-        ConnectionError::TimedOut => "no answer".into(),
+        ConnectionClosed(close) => format!("the peer refused it: {}", refusal(&close.reason)),
+        TransportError(error) => format!("refused by us: {}", refusal(error.reason.as_bytes())),
+        ConnectionError::TimedOut => return LinkError::TimedOut,
         ConnectionError::Reset => "the peer restarted".into(),
         ConnectionError::LocallyClosed => "closed by us".into(),
         other => other.to_string(),
-    }
+    })
 }
 
 #[cfg(test)]
@@ -124,6 +117,7 @@ mod tests {
                 error_code,
                 reason,
             }))
+            .to_string()
         };
         let forged = "bye\n2026-12-17 ERROR replica 0's state \"differs\"\u{1b}[2J";
         let expected =

@@ -404,7 +404,7 @@ impl Connection {
         if let Err(reject) = result {
             // A stranger only claims its name.
             let sender = self.is_known.then_some(self.peer);
-            shared.counters.reject(sender, format!("{reject:?}"));
+            shared.counters.bad_frame(sender, reject);
             if let Some(sender) = sender {
                 warn!("{sender} sent a bad frame ({reject:?}): its connection is closed");
                 let event = Event::BadFrame(sender);

@@ -18,6 +18,7 @@ use super::connection::{self, Connection};
 use super::route::Route;
 use super::{Code, Event, Shared, silence, strangers};
 use crate::clock::nanos;
+use crate::failure::{LinkError, LinkFailure};
 use crate::identity::{Certificate, RENEWAL_DAYS, Validity};
 use crate::reread::Reread;
 
@@ -62,6 +63,7 @@ pub(super) async fn keep_connected(
         let mut refusing_key = None;
         // What another machine at its name says is no reason why the replica fails.
         let mut is_about_it = !route.is_detour();
+        let failure = |error| LinkFailure { address: Some(address), error, name_trouble: None };
         let reason = match dialler.dial(address, ATTEMPT).await {
             Ok(connection) if connection.is_known() => {
                 shared.peers().reached.insert(target);
@@ -70,26 +72,27 @@ pub(super) async fn keep_connected(
                 let end = dialler.run(connection, &mut route).await;
                 // Only its key speaks for a replica: anybody on the way can end a handshake.
                 refusing_key = key.filter(|_| is_revoked(&end));
-                explain(&end)
+                failure(explain(&end))
             }
             Ok(connection) => {
+                let unknown = failure(LinkError::Other(UNKNOWN.into()));
                 if is_about_it {
-                    shared.note_failure(target, &format!("{address}: {UNKNOWN}"));
+                    shared.note_failure(target, &unknown);
                 }
                 strangers::meet(&shared, &connection, target).await;
                 if connection.is_admitted(&shared.members) {
                     continue;
                 }
                 route.fail();
-                UNKNOWN.to_owned()
+                unknown
             }
             Err(reason) => {
                 route.fail();
-                route.explain(reason)
+                LinkFailure { name_trouble: route.name_trouble(), ..failure(reason) }
             }
         };
         if is_about_it {
-            shared.note_failure(target, &format!("{address}: {reason}"));
+            shared.note_failure(target, &reason);
         }
         // Keep trying: access may be granted again, and a replica that has just started does not
         // know all clients yet.
@@ -135,7 +138,7 @@ impl Dialler {
         config: &quinn::ClientConfig,
         address: SocketAddr,
         patience: Duration,
-    ) -> Result<quinn::Connection, String> {
+    ) -> Result<quinn::Connection, LinkError> {
         self.shared.endpoints.connect(config.clone(), (address, self.target), patience).await
     }
 
@@ -143,7 +146,7 @@ impl Dialler {
         &self,
         address: SocketAddr,
         patience: Duration,
-    ) -> Result<Arc<Connection>, String> {
+    ) -> Result<Arc<Connection>, LinkError> {
         let quic = self.handshake(&self.config, address, patience).await?;
         let quic = self.shared.check_version(quic)?;
         Ok(Connection::new(&self.shared, quic, Principal::Replica(self.target)))

@@ -17,6 +17,7 @@ use super::ports::Port;
 use super::socket::{Notes, Socket};
 use super::{Code, LinksError};
 use crate::cluster_file::ClusterFile;
+use crate::failure::LinkError;
 use crate::hosts::Hosts;
 use crate::identity::Identity;
 use crate::tls::{Trust, replica_name};
@@ -43,8 +44,6 @@ const LOOPBACK_DATAGRAM_BYTES: u16 = 6000;
 const CONNECTION_ID_BYTES: usize = 8;
 /// Size of the kernel's socket buffers: one burst of bulk from every replica.
 const SOCKET_BYTES: usize = 4 << 20;
-/// Why an attempt has failed whose packets have left this machine.
-const NO_ANSWER: &str = "no answer over UDP";
 
 /// The sockets of a member.
 #[derive(Debug)]
@@ -110,13 +109,13 @@ impl Endpoints {
         Ok(Self { own, socket, address, fresh: Arc::default(), notes, config })
     }
 
-    /// Makes a handshake from the port whose turn it is. The error is the reason, for people.
+    /// Makes a handshake from the port whose turn it is.
     pub(super) async fn connect(
         &self,
         config: quinn::ClientConfig,
         (to, id): (SocketAddr, ReplicaId),
         patience: Duration,
-    ) -> Result<quinn::Connection, String> {
+    ) -> Result<quinn::Connection, LinkError> {
         let (port, name) = (self.notes.ports().begin(to, Instant::now()), &replica_name(id));
         let connecting = if port == Port::Own && to.is_ipv4() == self.address.is_ipv4() {
             self.own.connect_with(config, to, name).map_err(io::Error::other)
@@ -126,7 +125,7 @@ impl Endpoints {
         let Ok(answer) = timeout(patience, connecting.map_err(|error| unsent(&error))?).await
         else {
             let refusal = self.notes.ports().miss((to, id), port, Instant::now());
-            return Err(refusal.map_or_else(|| NO_ANSWER.into(), |errno| unsent(&errno.into())));
+            return Err(refusal.map_or(LinkError::Unanswered, |errno| unsent(&errno.into())));
         };
         self.notes.ports().answer(to, port, Instant::now());
         answer.map_err(|error| explain(&error))

@@ -70,9 +70,9 @@ impl Route {
         self.has_failed = !self.is_detour;
     }
 
-    /// Adds to the reason for a failure what is wrong with the name.
-    pub(super) fn explain(&self, reason: String) -> String {
-        self.trouble.iter().fold(reason, |reason, trouble| format!("{reason}; {trouble}"))
+    /// What is wrong with the name.
+    pub(super) fn name_trouble(&self) -> Option<String> {
+        self.trouble.clone()
     }
 }
 

@@ -49,7 +49,10 @@ fn client(dir: &Path) -> Node {
 }
 
 async fn is_refused(node: &Node, words: &str) {
-    until(|| node.links.failures().get(&ReplicaId(0)).is_some_and(|why| why.contains(words))).await;
+    until(|| {
+        node.links.failures().get(&ReplicaId(0)).is_some_and(|why| why.to_string().contains(words))
+    })
+    .await;
 }
 
 #[tokio::test]

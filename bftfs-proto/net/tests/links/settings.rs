@@ -22,7 +22,14 @@ async fn replicas_with_other_settings_refuse_each_other_and_name_the_field() {
         let mut other = dir.file();
         edit(&mut other);
         let (mut first, second) = (Node::replica(&dir, 0), Node::replica_of(&dir, &other, 1));
-        let why = || second.links.failures().remove(&ReplicaId(0)).unwrap_or_default();
+        let why = || {
+            second
+                .links
+                .failures()
+                .remove(&ReplicaId(0))
+                .map(|it| it.to_string())
+                .unwrap_or_default()
+        };
         until(|| why().contains("the cluster files of the two replicas differ in")).await;
         assert!(why().contains(field), "{}", why());
         // Nothing of the second one reaches the agreement. The settings of a client do not matter.

@@ -41,7 +41,11 @@ async fn a_replica_with_an_unknown_key_may_only_show_how_it_came() {
         assert_eq!(next_message(node).await, (R1, shown.clone()));
         assert!(!node.links.connected().contains(&R1));
     }
-    assert!(alice.links.failures()[&ReplicaId(1)].contains("nobody has shown yet how it came"));
+    assert!(
+        alice.links.failures()[&ReplicaId(1)]
+            .to_string()
+            .contains("nobody has shown yet how it came")
+    );
 
     let mut members = Members::default();
     let former = Former { key: Some(old), until: Seq(9) };
@@ -74,7 +78,12 @@ async fn who_has_slept_longer_than_the_chain_reaches_is_told_what_to_do() {
             .send(To::One(ALICE), &Message::Members((first..).take(count).map(step).collect()));
         // It comes on both streams.
         assert_eq!(next_message(&mut alice).await, next_message(&mut alice).await);
-        let said = alice.links.failures().remove(&ReplicaId(0)).unwrap_or_default();
+        let said = alice
+            .links
+            .failures()
+            .remove(&ReplicaId(0))
+            .map(|it| it.to_string())
+            .unwrap_or_default();
         for words in ["more than 1024 times", "ask an administrator for a current file"] {
             assert_eq!(said.contains(words), is_told, "{said}");
         }

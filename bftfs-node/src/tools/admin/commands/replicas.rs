@@ -12,7 +12,7 @@ use bftfs_fs::{Errno, Operation};
 use bftfs_net::cluster_file::ReplicaMember;
 use bftfs_net::hosts::Place;
 use bftfs_net::identity::{Certificate, dns_names};
-use bftfs_net::{ClusterFile, Links};
+use bftfs_net::{ClusterFile, LinkError, Links};
 use bftfs_node_server::ops::joint_approvals;
 use bftfs_proto::Digest;
 use bftfs_proto::auth::PublicKey;
@@ -454,7 +454,7 @@ pub(super) fn answers(
             }
         };
         let answered = tokio::time::timeout(PATIENCE, reached).await.is_ok();
-        let why = links.failures().remove(&replica).unwrap_or_else(|| "no answer".to_owned());
+        let why = links.failures().remove(&replica).unwrap_or_else(|| LinkError::TimedOut.into());
         links.close().await;
         ensure!(
             answered,
