@@ -49,7 +49,10 @@ impl Needed {
 impl<'a> Live<'a> {
     pub(super) fn new(packs: &'a Packs, compact: bool) -> Self {
         let is_lost = |pack| is_unknown(pack) && pack.refusal().is_none();
-        let loses_unknown = packs.has_holes || compact && packs.all.iter().any(is_lost);
+        // A search for blocks may have missed some, or the listing may have cut the file.
+        let was_searched = |pack: &Pack| pack.size.is_none() && pack.bytes > 0;
+        let loses_unknown = packs.has_holes
+            || packs.all.iter().any(|pack| was_searched(pack) || compact && is_lost(pack));
         let (blocks, bytes) = (Scratch::bounded(), vec![0; packs.all.len()]);
         Self { packs, compact, blocks, bytes, loses_unknown }
     }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 /// A read continues an earlier one if it skips at most so many bytes.
 const GAP_BYTES_MAX: u64 = 64 << 10;
-const PIECE_BYTES_MAX: u64 = 8 << 20;
+pub(super) const PIECE_BYTES_MAX: u64 = 8 << 20;
 const KEPT_BYTES_MAX: usize = 64 << 20;
 /// After many backups, the blocks of a tree take turns among many packs.
 const PIECES_MAX: usize = 1024;

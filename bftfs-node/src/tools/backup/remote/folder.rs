@@ -1,6 +1,7 @@
 //! The objects below one prefix, as a folder.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
 
@@ -9,7 +10,7 @@ use bftfs_node_server::bucket::objects::{ObjectError, ObjectFailure};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::ahead::Ahead;
+use super::ahead::{Ahead, PIECE_BYTES_MAX};
 use super::doomed::DoomedPacks;
 use super::lock::Lock;
 use crate::tools::backup::folder::{FolderCalls, NewFile, Stamp};
@@ -20,8 +21,8 @@ pub(super) struct BucketFolder {
     name: String,
     /// The last listing, with this command's changes since.
     known: Mutex<BTreeMap<String, Stamp>>,
-    /// The uploads for which there is only the server's answer, with their sizes.
-    unconfirmed: Mutex<BTreeMap<String, u64>>,
+    /// The uploads for which there is only the server's answer, with their sizes and hashes.
+    unconfirmed: Mutex<BTreeMap<String, (u64, blake3::Hash)>>,
     ahead: Mutex<Ahead>,
     /// Only for packs, in a command that writes.
     doomed: Option<DoomedPacks>,
@@ -37,16 +38,25 @@ impl BucketFolder {
         format!("{}/{name}", self.name)
     }
 
-    /// Reads the last byte of each new object. A listing may take hundreds of requests.
+    /// Reads each new object back.
     fn confirm_uploads(&self) -> io::Result<()> {
         let mut unconfirmed = self.unconfirmed.lock();
-        for (name, &size) in unconfirmed.iter().filter(|(_, size)| **size > 0) {
-            self.lock.bucket.get(&self.object(name), &(size - 1..size)).map_err(|why| {
+        for (name, &(size, hash)) in &*unconfirmed {
+            let failure = |why: &dyn Display| {
+                let name = self.shown(name);
                 io::Error::other(format!(
-                    "cannot find {} after it was uploaded, so no more packs are removed: {why}",
-                    self.shown(name)
+                    "cannot read {name} as it was uploaded, so no more packs are removed: {why}"
                 ))
-            })?;
+            };
+            let mut read = blake3::Hasher::new();
+            for piece in 0..size.div_ceil(PIECE_BYTES_MAX) {
+                let range = piece * PIECE_BYTES_MAX..size.min((piece + 1) * PIECE_BYTES_MAX);
+                let bytes = self.lock.bucket.get(&self.object(name), &range);
+                read.update(&bytes.map_err(|why| failure(&why))?);
+            }
+            if read.finalize() != hash {
+                return Err(failure(&"the server has stored other bytes"));
+            }
         }
         unconfirmed.clear();
         Ok(())
@@ -181,7 +191,10 @@ impl NewFile for Upload {
         let put = || folder.lock.bucket.objects.put(&key, bytes.clone());
         folder.lock.change(("write", &key), put).map_err(io::Error::other)?;
         folder.known.lock().insert(name.to_owned(), (bytes.len() as u64, 0, 0));
-        folder.unconfirmed.lock().insert(name.to_owned(), bytes.len() as u64);
+        folder
+            .unconfirmed
+            .lock()
+            .insert(name.to_owned(), (bytes.len() as u64, blake3::hash(&bytes)));
         folder.ahead.lock().forget(name);
         Ok(())
     }

@@ -82,6 +82,8 @@ impl Lock {
             "the server does not list an object that it has just stored, so no lock is safe \
              there: use a server with consistent listings"
         );
+        // One wrong answer must not let `prune` run beside a backup.
+        others.extend(bucket.list(LOCKS)?.into_iter().filter(|(other, _)| *other != name));
         for other in others.into_keys() {
             if holder::is_running(&other) == Some(false) {
                 self.release(&mut Some(other));

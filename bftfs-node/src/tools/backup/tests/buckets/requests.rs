@@ -57,7 +57,7 @@ fn prune_makes_few_requests_for_a_pack_that_it_writes_anew() {
     let policy = Policy { keep: Some(1), ..Policy::default() };
     prune(&bucket.open(Access::Change).unwrap(), &policy).unwrap();
     let reads = reads_of_packs(&bucket);
-    // It reads the 10 MB that the second backup adds, and the end of what it uploads.
+    // It reads the 10 MB that the second backup adds, and what it uploads.
     assert!(reads <= 5 * packs, "{reads} reads for {packs} packs");
 }
 
