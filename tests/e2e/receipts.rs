@@ -204,13 +204,16 @@ fn no_name_is_taken_to_have_a_receipt_that_it_lacks() {
         admin receipt day t --each --latest 1 --out unsigned; rmdir unsigned/.changed/$day/done
         ssh-keygen -q -t ed25519 -N '' -f key
         signed() { admin receipt $1 t --each --latest 1 --out unsigned --sign key --signer east; }
-        fails 'not signed by east' signed day
+        fails 'or by none' signed day
+        # Release 0.5.0 has left no mark of the signer.
+        forget() { rm -r unsigned/.signer; }
+        forget; fails 'not signed by east' signed day; forget
         admin snapshot schedule next --every 1y --keep 1y
         until later=$(admin snapshot list | grep -o 'next-[^ ]*Z'); do sleep 0.1; done
         for out in lapsed unsigned; do admin receipt first t --each --out $out; done
         admin snapshot remove $day
         admin receipt next t --each --latest 1 --out lapsed; [[ $(ls lapsed/$later) == quiet ]]
-        signed next; ls unsigned/$later/quiet/east.sig
+        forget; signed next; ls unsigned/$later/quiet/east.sig
         "#,
     );
 }
@@ -231,7 +234,7 @@ fn the_job_fails_until_a_refused_name_has_its_receipt() {
         fails $day/big each old 1K; [[ -z $(ls old/$day) ]]
         # Receipts that nobody has signed, and a schedule that takes no more snapshots.
         ssh-keygen -q -t ed25519 -N '' -f key
-        fails 'not signed by east' each r '1M --sign key --signer east'
+        fails 'or by none' each r '1M --sign key --signer east'
         admin snapshot unschedule day; fails 'has ended' each r 1M
         fails 'no path leads through' admin receipt first t/.snapshots/day --out fake
         "#,

@@ -4,7 +4,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
+use std::fs::DirBuilder;
 use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
 use std::{fs, io};
 
@@ -14,7 +16,7 @@ use bftfs_fs::{Attributes, FileType};
 use bytes::Bytes;
 
 use super::reading::Refused;
-use super::{Receipt, STATEMENT, cannot_write, publish, shown_path};
+use super::{MODE, Receipt, STATEMENT, cannot_write, publish, shown_path};
 use crate::tools::admin::commands::diff::{compare, has_same_contents, is_restored_between};
 use crate::tools::admin::connection::past::{Names, Past, directory};
 use crate::tools::admin::connection::walk::{PATH_BYTES_MAX, Tree, Visit, Walk};
@@ -23,6 +25,9 @@ use crate::tools::admin::wording::runs::exact_date;
 /// The lists of scheduled snapshots, and of named ones. No writer chooses a name beside them.
 const CHANGED: &str = ".changed";
 const ALL: &str = ".all";
+/// Has a directory with the name of the signer. No signer is called [`NOBODY`].
+const SIGNER: &str = ".signer";
+const NOBODY: &str = "-";
 
 /// The receipts of a snapshot, which is one of a schedule if it has an `age`: so many are later.
 pub(super) struct Each<'a> {
@@ -43,6 +48,21 @@ impl Each<'_> {
             || self.receipt.out.join(&snapshot.name).join(STATEMENT).is_file()
     }
 
+    /// The mark of who signs here. A name that has its receipt is not looked at again, so all runs
+    /// must sign alike.
+    fn signer_mark(&self) -> anyhow::Result<PathBuf> {
+        let own = self.receipt.signer.as_deref().unwrap_or(NOBODY);
+        let marks = self.receipt.out.join(SIGNER);
+        let mut names = fs::read_dir(&marks).into_iter().flatten().flatten();
+        ensure!(
+            names.all(|mark| mark.file_name() == own),
+            "{} has receipts that are signed by another name, or by none: sign as before, or give \
+             another --out",
+            shown_path(&self.receipt.out)
+        );
+        Ok(marks.join(own))
+    }
+
     /// How a list begins. Another snapshot may get the same name later.
     fn head(&self, snapshot: &SnapshotInfo) -> Vec<u8> {
         [exact_date(snapshot.time).into_bytes(), self.receipt.path.absolute()].join(&b' ')
@@ -52,9 +72,8 @@ impl Each<'_> {
     pub(super) fn make(&self, as_json: bool) -> anyhow::Result<()> {
         let Self { receipt, past, age, .. } = *self;
         let list = self.list(age.map_or(ALL, |_| CHANGED), past.snapshot);
-        let out = receipt.out.join(&past.snapshot.name);
-        // An earlier run may not have signed.
-        let done = list.join("done").join(receipt.signer.as_deref().unwrap_or_default());
+        let (out, done) = (receipt.out.join(&past.snapshot.name), list.join("done"));
+        let signer = self.signer_mark()?;
         if out.join(STATEMENT).is_file() {
             // It was made without `--each`, and has all names.
             return receipt.check_earlier(&receipt.path, &out);
@@ -76,6 +95,11 @@ impl Each<'_> {
             "it has the receipts of another path or snapshot: give each path its own --out, and \
              each snapshot a new name"
         );
+        DirBuilder::new()
+            .recursive(true)
+            .mode(MODE)
+            .create(&signer)
+            .with_context(|| cannot_write(&signer))?;
         if age.is_some() && done.exists() {
             return Ok(());
         }
