@@ -4,7 +4,7 @@ use std::fs::{self, File, Permissions};
 use std::io::Write as _;
 use std::os::unix::fs::{FileExt as _, PermissionsExt as _};
 use std::path::PathBuf;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use bftfs_dev::{MountMode, command, free_ports, wait_until};
@@ -48,23 +48,6 @@ fn a_round_wipes_no_silent_replica_whose_next_key_was_made_by_hand() {
         let said = stops(lab, "", &["--most", "1"])?;
         ensure!(said.contains("does not tell whether it has encrypted"), "{said}");
         ensure!(keys(lab)? == first, "no host was wiped");
-        Ok(())
-    });
-}
-
-#[test]
-fn a_round_that_is_repeated_scrubs_again_only_after_a_week() {
-    with_cluster(4, |lab| {
-        let passes =
-            || lab.cluster.status_of(1).counters?.other["store"]["scrub"]["requested"].as_u64();
-        for _ in 0..2 {
-            stops(lab, "exit 1", &["--most", "1"])?;
-            ensure!(passes() == Some(1), "{:?} passes", passes());
-        }
-        let mark = File::open(lab.cluster.dir().join("office/refresh.scrubbed-0"))?;
-        mark.set_modified(SystemTime::now() - Duration::from_hours(7 * 24))?;
-        stops(lab, "exit 1", &["--most", "1"])?;
-        ensure!(passes() == Some(2), "{:?} passes", passes());
         Ok(())
     });
 }

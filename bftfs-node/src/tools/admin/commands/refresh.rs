@@ -17,7 +17,6 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::stderr;
-use std::mem;
 use std::os::fd::AsFd as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -55,9 +54,6 @@ const PROGRESS_PERIOD: Duration = Duration::from_secs(30);
 const REPORT_PERIOD: Duration = Duration::from_mins(10);
 /// How long the replicas have to tell of their stores.
 const CONDITION_TIMEOUT: Duration = Duration::from_secs(10);
-/// For how long a round that is repeated does not scrub again. Its timer runs daily, and the host
-/// that has failed may be down meanwhile.
-const SCRUB_VALIDITY: Duration = Duration::from_hours(7 * 24);
 /// Stands for the abandoned objects if the replica has not told of them in this run.
 const UNKNOWN: &str = "unknown";
 
@@ -212,9 +208,7 @@ impl<'a> Visit<'a> {
         }
         self.tell(replica, "answers with its new key, and fetches the state");
         let said = self.await_state(replica)?;
-        for mark in [self.checked_mark(replica), self.scrubbed_mark(replica)] {
-            let _if_there_is_one = fs::remove_file(mark);
-        }
+        let _if_there_is_one = fs::remove_file(self.checked_mark(replica));
         *done += 1;
         self.check_copies(&BTreeMap::from([(replica, said)]))?;
         let seconds = started.elapsed().as_secs_f64();
@@ -247,26 +241,17 @@ impl<'a> Visit<'a> {
         }
         // A scrub may take days, so a refusal must come first. It ends earlier doubts.
         let (own, mut others) = self.conditions_around(replica)?;
-        let mut has_doubts = false;
         for said in others.values_mut() {
             if let Said::Condition(condition) = said {
-                has_doubts |= mem::take(&mut condition.needs_scrub);
+                condition.needs_scrub = false;
             }
         }
         self.check_copies(&others)?;
         self.require_secret(replica, state, own)?;
-        let mark = self.scrubbed_mark(replica);
-        let age = fs::metadata(&mark).and_then(|it| it.modified()).map(|it| it.elapsed());
-        let scrubs = has_doubts || !matches!(age, Ok(Ok(age)) if age < SCRUB_VALIDITY);
-        if scrubs {
-            self.scrub_others(replica)?;
-        }
+        self.scrub_others(replica)?;
         self.check_presence(replica, state)?;
         let (own, others) = self.conditions_around(replica)?;
         self.check_copies(&others)?;
-        if scrubs && self.options.ignore.is_none() {
-            fs::write(&mark, "\n").with_context(|| format!("cannot write {}", mark.display()))?;
-        }
         if let Some(file) = self.require_secret(replica, state, own)? {
             self.report(replica, &format!("has the secret of its objects in {}", file.display()));
         }
@@ -290,11 +275,6 @@ impl<'a> Visit<'a> {
             }
             abandoned
         }))
-    }
-
-    /// Has the time at which all others had scrubbed for this replica, until it is refreshed.
-    fn scrubbed_mark(&self, replica: ReplicaId) -> PathBuf {
-        self.options.dir.join(format!("refresh.scrubbed-{replica}"))
     }
 
     /// Names the key that a round gave when it had allowed the wipe. It may stay behind.
