@@ -1,7 +1,7 @@
 # Images of a replica and of a mount; docs/containers.md says how to run them.
 #   podman build --target node --tag bftfs-node .
 #   podman build --target mount --tag bftfs-mount .
-FROM docker.io/library/rust:1.95-bookworm AS build
+FROM docker.io/library/rust:1.100-bookworm AS build
 WORKDIR /src
 COPY . .
 RUN cargo build --release --locked -p bftfs-node -p bftfs-mount -p bftfs-certs

@@ -10,6 +10,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+// Only its sources are used.
+use lua_src as _;
+
 /// Prefix of the folder of Lua 5.4: not the newest release, but one that no longer changes.
 const TREE_PREFIX: &str = "lua-5.4.";
 

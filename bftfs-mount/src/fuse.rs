@@ -47,14 +47,12 @@ const GENERATION: Generation = Generation(0);
 const WRITE_BYTES_MAX: u32 = 1 << 20;
 /// The most read-ahead and asynchronous direct requests that the kernel sends at a time.
 const BACKGROUND_MAX: u16 = 64;
-/// Requested if the kernel has them.
-const CAPABILITIES: [InitFlags; 9] = [
+/// Requested if the kernel has them, beside those of fuser such as `FUSE_ASYNC_DIO`.
+const CAPABILITIES: [InitFlags; 8] = [
     // open(O_TRUNC) is one request.
     InitFlags::FUSE_ATOMIC_O_TRUNC,
     // Lookups and listings in one directory run in parallel.
     InitFlags::FUSE_PARALLEL_DIROPS,
-    // The parts of a large direct read or write are sent together.
-    InitFlags::FUSE_ASYNC_DIO,
     // sendfile(2) and mappings read a file again when the kernel learns that it changed.
     InitFlags::FUSE_AUTO_INVAL_DATA,
     // The replicas clear set-user-ID bits; the kernel need not check for them before each write.

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use bftfs_features as _;
 use bftfs_mount::cli::parse_arguments;
 use bftfs_mount::helper::Task;
 use bftfs_mount::sync::{self, SyncCli};

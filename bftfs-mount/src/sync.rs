@@ -58,7 +58,6 @@ pub struct SyncCli {
 
 impl SyncCli {
     /// Syncs the mounts side by side, and returns the exit status.
-    #[must_use]
     pub fn run(self) -> ExitCode {
         if let Some(directory) = &self.fsync {
             if self.device.is_some_and(|device| !mountpoint::leads_to(directory, &device)) {

@@ -52,7 +52,6 @@ pub struct UmountCli {
 impl UmountCli {
     /// Unmounts whatever the wait has shown. Returns the exit status of umount(8) if that fails,
     /// and otherwise one of `bftfs-sync`.
-    #[must_use]
     pub fn run(self) -> ExitCode {
         let waits = !self.lazy && !self.force && self.namespace.is_none();
         let found = waits.then(|| mount_table::resolve(&self.mountpoint).ok()).flatten();

@@ -310,7 +310,6 @@ fn locate(dir: &Path, file: &str) -> PathBuf {
 }
 
 /// Runs the program.
-#[must_use]
 pub fn main() -> ExitCode {
     let command = parse().command;
     // The result of a tool matters, not its connections.

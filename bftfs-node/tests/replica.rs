@@ -360,8 +360,8 @@ fn a_replica_that_lost_its_disk_returns_only_after_recover() {
     let bound = |status: &Value| status["listening"][1].as_u64();
     let view = bound(&cluster.wait_until(3, |status| bound(status).is_some())).unwrap();
     for wanted in 1..=view {
-        for id in 0..3 {
-            let pid = Pid::from_child(cluster.replicas[id].as_ref().unwrap());
+        for replica in &cluster.replicas[..3] {
+            let pid = Pid::from_child(replica.as_ref().unwrap());
             kill_process(pid, Signal::USR2).unwrap();
         }
         cluster.wait_until(0, |status| {

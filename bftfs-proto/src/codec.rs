@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 use core::ptr;
 
 use bytes::Bytes;
-use postcard::{de_flavors, ser_flavors};
+use postcard::{UnexpectedEnd, de_flavors, ser_flavors};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -52,15 +52,17 @@ impl<'a> Encoder<'a> {
 
 impl ser_flavors::Flavor for Encoder<'_> {
     type Output = Self;
+    type PushError = !;
+    type FinalizeError = !;
 
     #[inline]
-    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+    fn try_push(&mut self, byte: u8) -> Result<(), !> {
         self.bytes.push(byte);
         Ok(())
     }
 
     #[inline]
-    fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
+    fn try_extend(&mut self, bytes: &[u8]) -> Result<(), !> {
         if self.omitted.take_if(|omitted| ptr::eq(*omitted, bytes)).is_some() {
             self.gap = Some(self.bytes.len());
             return Ok(());
@@ -73,7 +75,7 @@ impl ser_flavors::Flavor for Encoder<'_> {
         Ok(())
     }
 
-    fn finalize(self) -> postcard::Result<Self> {
+    fn finalize(self) -> Result<Self, !> {
         Ok(self)
     }
 }
@@ -85,8 +87,7 @@ impl ser_flavors::Flavor for Encoder<'_> {
 #[must_use]
 pub fn size<T: Serialize>(value: &T) -> usize {
     #[expect(clippy::expect_used, reason = "our own types have no failing serialiser")]
-    postcard::serialize_with_flavor(value, ser_flavors::Size::default())
-        .expect("our own types can be measured")
+    postcard::serialized_size(value).expect("our own types can be measured")
 }
 
 /// Decodes exactly `bytes`. Refuses trailing bytes.
@@ -97,10 +98,7 @@ pub fn size<T: Serialize>(value: &T) -> usize {
 /// # Errors
 /// [`Malformed`] if the bytes are not one complete encoding of a `T`.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Malformed> {
-    match decode_first(bytes)? {
-        (value, []) => Ok(value),
-        _ => Err(Malformed),
-    }
+    postcard::from_bytes_exact(bytes).map_err(|_| Malformed)
 }
 
 /// Decodes the value with which `bytes` begin, and returns it with the rest.
@@ -129,19 +127,19 @@ struct Decoder<'a> {
 
 impl<'a> de_flavors::Flavor<'a> for Decoder<'a> {
     type Remainder = Self;
-    type Source = &'a [u8];
+    type PopError = UnexpectedEnd;
+    type FinalizeError = !;
 
-    fn pop(&mut self) -> postcard::Result<u8> {
-        self.rest.split_off_first().copied().ok_or(postcard::Error::DeserializeUnexpectedEnd)
+    fn pop(&mut self) -> Result<u8, UnexpectedEnd> {
+        self.rest.split_off_first().copied().ok_or(UnexpectedEnd)
     }
 
     fn size_hint(&self) -> Option<usize> {
         Some(self.rest.len())
     }
 
-    fn try_take_n(&mut self, count: usize) -> postcard::Result<&'a [u8]> {
-        let taken =
-            self.rest.split_off(..count).ok_or(postcard::Error::DeserializeUnexpectedEnd)?;
+    fn try_take_n(&mut self, count: usize) -> Result<&'a [u8], UnexpectedEnd> {
+        let taken = self.rest.split_off(..count).ok_or(UnexpectedEnd)?;
         if count < self.bytes_min || self.omitted.is_some() {
             return Ok(taken);
         }
@@ -149,7 +147,7 @@ impl<'a> de_flavors::Flavor<'a> for Decoder<'a> {
         Ok(&[])
     }
 
-    fn finalize(self) -> postcard::Result<Self> {
+    fn finalize(self) -> Result<Self, !> {
         Ok(self)
     }
 }
@@ -163,7 +161,7 @@ mod tests {
         let value = (7_u32, Bytes::from(alloc::vec![1; 100_000]), [[2_u8; 32]; 6]);
         let bytes = encode(&value);
         assert!(bytes.capacity() <= bytes.len() + ENCODING_BYTES);
-        assert_eq!(Ok(bytes), postcard::to_allocvec(&value));
+        assert_eq!(Ok(bytes), postcard::to_vec(&value));
     }
 
     #[test]

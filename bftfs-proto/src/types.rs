@@ -29,30 +29,36 @@ macro_rules! number {
 
 number!(
     /// A replica's index in the cluster, `0..n`.
-    ReplicaId(u32), "R"
+    ReplicaId(u32),
+    "R"
 );
 number!(
     /// A client's number in the cluster file. Each certificate has one number; many mounts may
     /// share it.
-    ClientId(u32), "C"
+    ClientId(u32),
+    "C"
 );
 number!(
     /// A view. Its primary is replica `v mod n`.
-    View(u64), "v"
+    View(u64),
+    "v"
 );
 number!(
     /// A sequence number: the position of a batch in the total order. The first batch is 1.
-    Seq(u64), "s"
+    Seq(u64),
+    "s"
 );
 number!(
     /// A client session. Numbered in the agreed order in which sessions are opened; 0 is no
     /// session.
-    SessionId(u64), "session "
+    SessionId(u64),
+    "session "
 );
 number!(
     /// A part of the service's state that clients cache and that changes as a whole. The service
     /// numbers them.
-    Object(u64), "object "
+    Object(u64),
+    "object "
 );
 
 impl Object {
@@ -62,20 +68,24 @@ impl Object {
 
 number!(
     /// A slot of a session. At most one ordered request is outstanding in each.
-    SlotIndex(u16), "slot "
+    SlotIndex(u16),
+    "slot "
 );
 number!(
     /// Monotonic local time in nanoseconds since an arbitrary start. Used only for timers.
-    Mono(u64), "mono "
+    Mono(u64),
+    "mono "
 );
 number!(
     /// Wall-clock or agreed time in nanoseconds since the epoch.
-    Wall(u64), "wall "
+    Wall(u64),
+    "wall "
 );
 number!(
     /// The position of a record in a replica's journal, counted from 1 since the replica's last
     /// start.
-    Lsn(u64), "lsn "
+    Lsn(u64),
+    "lsn "
 );
 
 /// The lowest client number that belongs to a replica.

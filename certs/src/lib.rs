@@ -25,6 +25,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use bftfs_features as _;
 use bftfs_net::cluster_file::{
     ClientMember, ClusterFile, ReplicaMember, client_entry, is_client_name,
 };

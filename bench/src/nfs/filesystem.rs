@@ -3,12 +3,11 @@
 use std::ffi::OsStr;
 use std::io;
 use std::path::Path;
-use std::time::SystemTime;
 
 use fuser::{
-    BsdFileFlags, Errno, FileHandle, Filesystem, FopenFlags, INodeNo, InitFlags, KernelConfig,
-    LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory,
-    ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, Request, TimeOrNow, WriteFlags,
+    Errno, FileHandle, Filesystem, FopenFlags, INodeNo, InitFlags, KernelConfig, LockOwner, Mode,
+    OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty,
+    ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, Request, SecurityContext, SetAttr, WriteFlags,
 };
 use nfs3_client::nfs3_types::nfs3::{
     FSSTAT3args, LINK3args, Nfs3Option, READLINK3args, REMOVE3args, RENAME3args, RMDIR3args, sattr3,
@@ -69,23 +68,14 @@ impl Filesystem for Nfs {
         &self,
         _req: &Request,
         ino: INodeNo,
-        mode: Option<u32>,
-        uid: Option<u32>,
-        gid: Option<u32>,
-        size: Option<u64>,
-        atime: Option<TimeOrNow>,
-        mtime: Option<TimeOrNow>,
-        _ctime: Option<SystemTime>,
+        changes: SetAttr,
         _fh: Option<FileHandle>,
-        _crtime: Option<SystemTime>,
-        _chgtime: Option<SystemTime>,
-        _bkuptime: Option<SystemTime>,
-        _flags: Option<BsdFileFlags>,
         _kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
+        let SetAttr { mode, uid, gid, size, atime, mtime, .. } = changes;
         let change = sattr3 {
-            mode: convert::option(mode.map(|mode| mode & 0o7777)),
+            mode: convert::option(mode.map(|mode| mode.bits().into())),
             uid: convert::option(uid),
             gid: convert::option(gid),
             size: convert::option(size),
@@ -111,12 +101,13 @@ impl Filesystem for Nfs {
         _req: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        _umask: u32,
+        mode: Mode,
+        _umask: Mode,
         owner: Owner,
+        _labels: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
-        let begin = convert::fresh(mode, owner.uid, owner.gid);
+        let begin = convert::fresh(mode.bits().into(), owner.uid, owner.gid);
         reply_entry(reply, self.export.make_dir((parent, name), begin));
     }
 
@@ -143,6 +134,7 @@ impl Filesystem for Nfs {
         link_name: &OsStr,
         target: &Path,
         owner: Owner,
+        _labels: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         let begin = convert::fresh(0o777, owner.uid, owner.gid);
@@ -207,15 +199,16 @@ impl Filesystem for Nfs {
         _req: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        _umask: u32,
-        flags: i32,
+        mode: Mode,
+        _umask: Mode,
+        flags: OpenFlags,
         _kill_suid_gid: bool,
         owner: Owner,
+        _labels: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
-        let begin = convert::fresh(mode, owner.uid, owner.gid);
-        let made = self.export.create_file((parent, name), begin, flags);
+        let begin = convert::fresh(mode.bits().into(), owner.uid, owner.gid);
+        let made = self.export.create_file((parent, name), begin, flags.0);
         reply_created(reply, made.map(|made| (made, FileHandle(0))), FILE_FLAGS);
     }
 

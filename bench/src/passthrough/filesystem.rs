@@ -7,13 +7,12 @@ use std::os::fd::{AsFd as _, OwnedFd};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
-use std::time::SystemTime;
 
 use fuser::{
-    AccessFlags, BsdFileFlags, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, INodeNo,
-    InitFlags, KernelConfig, LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate,
-    ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, Request,
-    TimeOrNow, WriteFlags,
+    AccessFlags, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, INodeNo, InitFlags,
+    KernelConfig, LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData,
+    ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, Request,
+    SecurityContext, SetAttr, WriteFlags,
 };
 use parking_lot::Mutex;
 use rustix::fs::{
@@ -22,7 +21,7 @@ use rustix::fs::{
 use rustix::io::{Errno, Result};
 
 use super::Caching;
-use super::convert::{io_flags, open_flags, read_full, timespec};
+use super::convert::{io_flags, open_flags, raw_kind, raw_mode, read_full, timespec};
 use super::nodes::{Node, Nodes, file_type};
 use crate::fuse::{self, Handles, Listing};
 
@@ -98,10 +97,10 @@ impl Passthrough {
         Ok(listing)
     }
 
-    fn change(&self, ino: INodeNo, change: &Change, fh: Option<FileHandle>) -> Result<FileAttr> {
+    fn change(&self, ino: INodeNo, change: &SetAttr, fh: Option<FileHandle>) -> Result<FileAttr> {
         let node = self.nodes.node(ino)?;
         if let Some(mode) = change.mode {
-            rustix::fs::chmod(node.path(), Mode::from_raw_mode(mode & 0o7777))?;
+            rustix::fs::chmod(node.path(), raw_mode(mode))?;
         }
         if change.uid.is_some() || change.gid.is_some() {
             let (uid, gid) = (change.uid.map(Uid::from_raw), change.gid.map(Gid::from_raw));
@@ -122,16 +121,6 @@ impl Passthrough {
         }
         self.nodes.attributes(&node.stat()?)
     }
-}
-
-/// The changes requested by a setattr.
-struct Change {
-    mode: Option<u32>,
-    uid: Option<u32>,
-    gid: Option<u32>,
-    size: Option<u64>,
-    atime: Option<TimeOrNow>,
-    mtime: Option<TimeOrNow>,
 }
 
 fn open_to_write(node: &Node) -> Result<OwnedFd> {
@@ -191,22 +180,12 @@ impl Filesystem for Passthrough {
         &self,
         _req: &Request,
         ino: INodeNo,
-        mode: Option<u32>,
-        uid: Option<u32>,
-        gid: Option<u32>,
-        size: Option<u64>,
-        atime: Option<TimeOrNow>,
-        mtime: Option<TimeOrNow>,
-        _ctime: Option<SystemTime>,
+        changes: SetAttr,
         fh: Option<FileHandle>,
-        _crtime: Option<SystemTime>,
-        _chgtime: Option<SystemTime>,
-        _bkuptime: Option<SystemTime>,
-        _flags: Option<BsdFileFlags>,
         _kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
-        reply_attr(reply, self.change(ino, &Change { mode, uid, gid, size, atime, mtime }, fh));
+        reply_attr(reply, self.change(ino, &changes, fh));
     }
 
     fn readlink(&self, _req: &Request, ino: INodeNo, reply: ReplyData) {
@@ -222,14 +201,16 @@ impl Filesystem for Passthrough {
         _req: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        _umask: u32,
+        kind: FileType,
+        mode: fuser::Mode,
+        _umask: fuser::Mode,
         rdev: u32,
         owner: Owner,
+        _labels: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
-        let kind = rustix::fs::FileType::from_raw_mode(mode);
-        let mode = Mode::from_raw_mode(mode & 0o7777);
+        let kind = raw_kind(kind);
+        let mode = raw_mode(mode);
         let made = self
             .nodes
             .node(parent)
@@ -242,12 +223,13 @@ impl Filesystem for Passthrough {
         _req: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        _umask: u32,
+        mode: fuser::Mode,
+        _umask: fuser::Mode,
         owner: Owner,
+        _labels: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
-        let mode = Mode::from_raw_mode(mode & 0o7777);
+        let mode = raw_mode(mode);
         let dir = self.nodes.node(parent);
         let made = dir.and_then(|dir| rustix::fs::mkdirat(&*dir, name, mode));
         reply_entry(reply, made.and_then(|()| self.made(owner, parent, name)));
@@ -273,6 +255,7 @@ impl Filesystem for Passthrough {
         link_name: &OsStr,
         target: &Path,
         owner: Owner,
+        _labels: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         let dir = self.nodes.node(parent);
@@ -322,15 +305,16 @@ impl Filesystem for Passthrough {
         _req: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        _umask: u32,
-        flags: i32,
+        mode: fuser::Mode,
+        _umask: fuser::Mode,
+        flags: OpenFlags,
         _kill_suid_gid: bool,
         owner: Owner,
+        _labels: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
-        let mode = Mode::from_raw_mode(mode & 0o7777);
-        let made = self.create_file(owner, (parent, name), mode, flags);
+        let mode = raw_mode(mode);
+        let made = self.create_file(owner, (parent, name), mode, flags.0);
         fuse::reply_created(reply, made.map_err(errno), self.file_flags());
     }
 

@@ -169,11 +169,10 @@ impl<C: Backend> Volume<C> {
         process: Requester,
         parent: u64,
         name: &[u8],
-        mode: u32,
+        (kind, mode): (FileType, u32),
         rdev: u32,
         call: Completion<Attributes>,
     ) {
-        let Some(kind) = kind(mode) else { return call.finish(Err(Error::INVAL)) };
         let (parent, name) = (Ino(parent), copied(name));
         self.change_names(process, Operation::Mknod { parent, name, kind, mode, rdev }, call);
     }
@@ -277,20 +276,5 @@ impl<C: Backend> Volume<C> {
         lookups.end(process);
         let asked = Call { credentials: self.credentials(process), operation };
         self.start_naming(FileCall::Remove { call: asked, is_sought }, call);
-    }
-}
-
-/// The kind of file for the type bits of a mode (`inode(7)`).
-fn kind(mode: u32) -> Option<FileType> {
-    use rustix::fs::FileType as Raw;
-    match Raw::from_raw_mode(mode) {
-        Raw::RegularFile => Some(FileType::Regular),
-        Raw::Fifo => Some(FileType::Fifo),
-        Raw::Socket => Some(FileType::Socket),
-        Raw::CharacterDevice => Some(FileType::CharDevice),
-        Raw::BlockDevice => Some(FileType::BlockDevice),
-        // mknod(2): no type bits mean a regular file.
-        Raw::Unknown if mode & 0o170_000 == 0 => Some(FileType::Regular),
-        Raw::Unknown | Raw::Directory | Raw::Symlink => None,
     }
 }

@@ -6,13 +6,14 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bftfs_fs::{
     Allocation, Attributes, DirectoryEntry, Lock, LockKind, SetAttributes, SetTime, Sought,
-    Statistics, Time, XattrMode, access,
+    Statistics, Time, XattrMode, access, masked,
 };
 use fuser::{
-    AccessFlags, Errno, FileAttr, FileType, INodeNo, LockOwner, OpenAccMode, OpenFlags,
-    ReplyDirectory, ReplyLock, ReplyStatfs, ReplyXattr, StatxAttr, TimeOrNow, WriteFlags,
+    AccessFlags, Errno, FallocateFlags, FileAttr, FileType, INodeNo, LockOwner, LockType, Mode,
+    OpenAccMode, OpenFlags, ReplyDirectory, ReplyLock, ReplyStatfs, ReplyXattr, SetAttr, StatxAttr,
+    TimeOrNow, Whence, WriteFlags, XattrFlags,
 };
-use rustix::fs::{FallocateFlags, OFlags, XattrFlags};
+use rustix::fs::OFlags;
 
 use crate::calls::{OpenHow, WriteTo};
 use crate::session::Error;
@@ -64,6 +65,23 @@ const fn file_type(kind: bftfs_fs::FileType) -> FileType {
     }
 }
 
+pub(super) const fn kind(kind: FileType) -> bftfs_fs::FileType {
+    match kind {
+        FileType::RegularFile => bftfs_fs::FileType::Regular,
+        FileType::Directory => bftfs_fs::FileType::Directory,
+        FileType::Symlink => bftfs_fs::FileType::Symlink,
+        FileType::NamedPipe => bftfs_fs::FileType::Fifo,
+        FileType::Socket => bftfs_fs::FileType::Socket,
+        FileType::CharDevice => bftfs_fs::FileType::CharDevice,
+        FileType::BlockDevice => bftfs_fs::FileType::BlockDevice,
+    }
+}
+
+/// The mode of a new file, as the replicas take it.
+pub(super) fn mode(mode: Mode, umask: Mode) -> u32 {
+    masked(mode.bits().into(), umask.bits().into())
+}
+
 /// Converts a time; the epoch if the system cannot represent it.
 fn system_time(time: Time) -> SystemTime {
     let seconds = Duration::from_secs(time.sec.unsigned_abs());
@@ -94,18 +112,13 @@ fn seconds(duration: Duration) -> i64 {
     i64::try_from(duration.as_secs()).unwrap_or(i64::MAX)
 }
 
-pub(super) fn changes(
-    mode: Option<u32>,
-    uid: Option<u32>,
-    gid: Option<u32>,
-    size: Option<u64>,
-    atime: Option<TimeOrNow>,
-    mtime: Option<TimeOrNow>,
-) -> SetAttributes {
+pub(super) fn changes(changes: &SetAttr) -> SetAttributes {
     let set = |time_or_now| match time_or_now {
         TimeOrNow::Now => SetTime::Now,
         TimeOrNow::SpecificTime(at) => SetTime::At(time(at)),
     };
+    let SetAttr { mode, uid, gid, size, atime, mtime, .. } = *changes;
+    let mode = mode.map(|mode| mode.bits().into());
     SetAttributes { mode, uid, gid, size, atime: atime.map(set), mtime: mtime.map(set) }
 }
 
@@ -161,29 +174,22 @@ pub(super) fn is_synced(open: OpenFlags) -> bool {
     flags(open).intersects(OFlags::SYNC)
 }
 
-/// Converts the arguments of lseek(2). The kernel handles all but `SEEK_DATA` and `SEEK_HOLE`.
-pub(super) fn seek(offset: i64, whence: i32) -> Result<(u64, Sought), Error> {
-    /// `SEEK_DATA` and `SEEK_HOLE` of lseek(2).
-    const DATA: i32 = 3;
-    const HOLE: i32 = 4;
-    let sought = match whence {
-        DATA => Sought::Data,
-        HOLE => Sought::Hole,
-        _ => return Err(Error::INVAL),
-    };
-    let offset = u64::try_from(offset).map_err(|_| Error::NXIO)?;
-    Ok((offset, sought))
+/// What lseek(2) looks for. The kernel handles all but `SEEK_DATA` and `SEEK_HOLE`.
+pub(super) const fn sought(whence: Whence) -> Sought {
+    match whence {
+        Whence::Data => Sought::Data,
+        Whence::Hole => Sought::Hole,
+    }
 }
 
 /// Converts the mode of fallocate(2).
-pub(super) fn allocation(mode: i32) -> Result<Allocation, Error> {
-    let flags = FallocateFlags::from_bits_retain(mode.cast_unsigned());
-    let keep_size = flags.contains(FallocateFlags::KEEP_SIZE);
-    let kind = flags.difference(FallocateFlags::KEEP_SIZE);
+pub(super) fn allocation(flags: FallocateFlags) -> Result<Allocation, Error> {
+    let keep_size = flags.contains(FallocateFlags::FALLOC_FL_KEEP_SIZE);
+    let kind = flags.difference(FallocateFlags::FALLOC_FL_KEEP_SIZE);
     match (kind, keep_size) {
         (kind, _) if kind.is_empty() => Ok(Allocation::Reserve { keep_size }),
-        (FallocateFlags::PUNCH_HOLE, true) => Ok(Allocation::Punch),
-        (FallocateFlags::ZERO_RANGE, _) => Ok(Allocation::Zero { keep_size }),
+        (FallocateFlags::FALLOC_FL_PUNCH_HOLE, true) => Ok(Allocation::Punch),
+        (FallocateFlags::FALLOC_FL_ZERO_RANGE, _) => Ok(Allocation::Zero { keep_size }),
         _ => Err(Error::OPNOTSUPP),
     }
 }
@@ -199,23 +205,25 @@ pub(super) fn write_to(offset: u64, open: OpenFlags, write: WriteFlags) -> Write
     }
 }
 
-/// Kinds of locks, by `l_type` (fcntl(2)).
-const LOCK_KINDS: [(i32, LockKind); 3] =
-    [(0, LockKind::Read), (1, LockKind::Write), (2, LockKind::Unlock)];
-
-/// Converts a lock; `None` if its kind is unknown.
-pub(super) fn lock(owner: LockOwner, range: (u64, u64), kind: i32, pid: u32) -> Option<Lock> {
-    let (_, kind) = LOCK_KINDS.into_iter().find(|(number, _)| *number == kind)?;
-    Some(Lock { start: range.0, end: range.1, kind, owner: owner.0, pid })
+pub(super) const fn lock(owner: LockOwner, range: (u64, u64), kind: LockType, pid: u32) -> Lock {
+    let kind = match kind {
+        LockType::Read => LockKind::Read,
+        LockType::Write => LockKind::Write,
+        LockType::Unlock => LockKind::Unlock,
+    };
+    Lock { start: range.0, end: range.1, kind, owner: owner.0, pid }
 }
 
 /// Replies with the conflicting lock, if there is one.
 pub(super) fn conflict(reply: ReplyLock, found: Option<Lock>) {
     let none = Lock { start: 0, end: 0, kind: LockKind::Unlock, owner: 0, pid: 0 };
     let found = found.unwrap_or(none);
-    let number = LOCK_KINDS.into_iter().find(|(_, kind)| *kind == found.kind);
-    let (number, _) = number.expect("every kind has its number");
-    reply.locked(found.start, found.end, number, found.pid);
+    let kind = match found.kind {
+        LockKind::Read => LockType::Read,
+        LockKind::Write => LockType::Write,
+        LockKind::Unlock => LockType::Unlock,
+    };
+    reply.locked(found.start, found.end, kind, found.pid);
 }
 
 pub(super) fn mask(flags: AccessFlags) -> u8 {
@@ -226,11 +234,11 @@ pub(super) fn mask(flags: AccessFlags) -> u8 {
 }
 
 /// Converts the flags of setxattr(2).
-pub(super) fn xattr_mode(flags: i32) -> Result<XattrMode, Error> {
-    match XattrFlags::from_bits_retain(flags.cast_unsigned()) {
+pub(super) fn xattr_mode(flags: XattrFlags) -> Result<XattrMode, Error> {
+    match flags {
         flags if flags.is_empty() => Ok(XattrMode::Set),
-        XattrFlags::CREATE => Ok(XattrMode::Create),
-        XattrFlags::REPLACE => Ok(XattrMode::Replace),
+        XattrFlags::XATTR_CREATE => Ok(XattrMode::Create),
+        XattrFlags::XATTR_REPLACE => Ok(XattrMode::Replace),
         _ => Err(Error::INVAL),
     }
 }
@@ -286,11 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn other_seeks_and_allocations_are_refused() {
-        assert_eq!(seek(5, 3), Ok((5, Sought::Data)));
-        assert_eq!(seek(5, 4), Ok((5, Sought::Hole)));
-        assert_eq!(seek(-1, 4), Err(Error::NXIO));
-        assert_eq!(seek(5, 0), Err(Error::INVAL));
+    fn other_allocations_are_refused() {
         // fallocate(2): KEEP_SIZE 1, PUNCH_HOLE 2, COLLAPSE 8, ZERO 16, INSERT 32, UNSHARE 64.
         for (mode, expected) in [
             (0, Ok(Allocation::Reserve { keep_size: false })),
@@ -299,10 +303,11 @@ mod tests {
             (16, Ok(Allocation::Zero { keep_size: false })),
             (17, Ok(Allocation::Zero { keep_size: true })),
         ] {
-            assert_eq!(allocation(mode), expected);
+            assert_eq!(allocation(FallocateFlags::from_bits_retain(mode)), expected);
         }
         for mode in [2, 8, 18, 19, 32, 64, -1] {
-            assert_eq!(allocation(mode), Err(Error::OPNOTSUPP), "{mode}");
+            let refused = allocation(FallocateFlags::from_bits_retain(mode));
+            assert_eq!(refused, Err(Error::OPNOTSUPP), "{mode}");
         }
     }
 

@@ -4,15 +4,15 @@ use std::ffi::OsStr;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
-use std::time::{Instant, SystemTime};
+use std::time::Instant;
 
-use bftfs_fs::{Attributes, Ino, LockClass, masked};
+use bftfs_fs::{Attributes, Ino, LockClass};
 use fuser::{
-    AccessFlags, BsdFileFlags, CopyFileRangeFlags, Errno, FileHandle, Filesystem, FopenFlags,
-    INodeNo, KernelConfig, LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate,
-    ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyLock, ReplyLseek, ReplyOpen,
-    ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, Request, RequestId, StatxMask, TimeOrNow,
-    WriteFlags,
+    AccessFlags, CopyFileRangeFlags, Errno, FallocateFlags, FileHandle, FileType, Filesystem,
+    FopenFlags, INodeNo, KernelConfig, LockOwner, LockType, Mode, OpenFlags, Owner, RenameFlags,
+    ReplyAttr, ReplyCopyFileRange, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry,
+    ReplyLock, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, Request,
+    RequestId, SecurityContext, SetAttr, StatxMask, Whence, WriteFlags, XattrFlags,
 };
 
 use super::asked::Asked;
@@ -88,7 +88,6 @@ impl<C: Backend> Filesystem for Fuse<C> {
         request: &Request,
         ino: INodeNo,
         _handle: Option<FileHandle>,
-        _flags: u32,
         _mask: StatxMask,
         reply: ReplyStatx,
     ) {
@@ -100,25 +99,15 @@ impl<C: Backend> Filesystem for Fuse<C> {
         &self,
         request: &Request,
         ino: INodeNo,
-        mode: Option<u32>,
-        uid: Option<u32>,
-        gid: Option<u32>,
-        size: Option<u64>,
-        atime: Option<TimeOrNow>,
-        mtime: Option<TimeOrNow>,
-        _ctime: Option<SystemTime>,
+        changes: SetAttr,
         handle: Option<FileHandle>,
-        _crtime: Option<SystemTime>,
-        _chgtime: Option<SystemTime>,
-        _bkuptime: Option<SystemTime>,
-        _flags: Option<BsdFileFlags>,
         _kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
         let request = &Asked::of(request, ino, handle);
         let call = self.attr(request, Kind::Setattr, Instant::now(), reply);
         let call = self.changing([ino], call);
-        let changes = convert::changes(mode, uid, gid, size, atime, mtime);
+        let (size, changes) = (changes.size, convert::changes(&changes));
         let Some(changes) = self.volume.ids().stored(changes) else {
             return call.finish(Err(Error::INVAL));
         };
@@ -153,16 +142,18 @@ impl<C: Backend> Filesystem for Fuse<C> {
         request: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
+        kind: FileType,
+        mode: Mode,
+        umask: Mode,
         rdev: u32,
         _owner: Owner,
+        _labels: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         let request = &Asked::named(request, parent, name);
         let call = self.entry(request, Kind::Mknod, place(parent, name), reply);
-        let mode = masked(mode, umask);
-        self.volume.mknod(process(request), number(parent), name.as_bytes(), mode, rdev, call);
+        let node = (convert::kind(kind), convert::mode(mode, umask));
+        self.volume.mknod(process(request), number(parent), name.as_bytes(), node, rdev, call);
     }
 
     fn mkdir(
@@ -170,14 +161,15 @@ impl<C: Backend> Filesystem for Fuse<C> {
         request: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
+        mode: Mode,
+        umask: Mode,
         _owner: Owner,
+        _labels: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         let request = &Asked::named(request, parent, name);
         let call = self.entry(request, Kind::Mkdir, place(parent, name), reply);
-        let mode = masked(mode, umask);
+        let mode = convert::mode(mode, umask);
         self.volume.mkdir(process(request), number(parent), name.as_bytes(), mode, call);
     }
 
@@ -200,6 +192,7 @@ impl<C: Backend> Filesystem for Fuse<C> {
         name: &OsStr,
         target: &Path,
         _owner: Owner,
+        _labels: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         let request = &Asked::named(request, parent, name);
@@ -249,16 +242,17 @@ impl<C: Backend> Filesystem for Fuse<C> {
         request: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
-        flags: i32,
+        mode: Mode,
+        umask: Mode,
+        flags: OpenFlags,
         _kill_suid_gid: bool,
         _owner: Owner,
+        _labels: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
         let request = &Asked::named(request, parent, name);
         let is_index = is_index(name.as_bytes());
-        let (mode, how) = (masked(mode, umask), self.page_cache.open(is_index, OpenFlags(flags)));
+        let (mode, how) = (convert::mode(mode, umask), self.page_cache.open(is_index, flags));
         let kind = (Kind::Create, Some(place(parent, name)));
         let call = self.created(request, kind, (how, is_index), reply);
         let call = self.changing([parent], call);
@@ -269,15 +263,16 @@ impl<C: Backend> Filesystem for Fuse<C> {
         &self,
         request: &Request,
         parent: INodeNo,
-        mode: u32,
-        umask: u32,
-        flags: i32,
+        mode: Mode,
+        umask: Mode,
+        flags: OpenFlags,
         _kill_suid_gid: bool,
         _owner: Owner,
+        _labels: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
         let request = &Asked::of(request, parent, None);
-        let (mode, how) = (masked(mode, umask), self.page_cache.open(false, OpenFlags(flags)));
+        let (mode, how) = (convert::mode(mode, umask), self.page_cache.open(false, flags));
         let call = self.created(request, (Kind::Tmpfile, None), (how, false), reply);
         self.volume.tmpfile(process(request), number(parent), mode, how, call);
     }
@@ -339,8 +334,7 @@ impl<C: Backend> Filesystem for Fuse<C> {
         owner: LockOwner,
         start: u64,
         end: u64,
-        kind: i32,
-        pid: u32,
+        kind: LockType,
         reply: ReplyLock,
     ) {
         let request = &Asked::of(request, ino, Some(handle));
@@ -348,10 +342,7 @@ impl<C: Backend> Filesystem for Fuse<C> {
             Ok(found) => convert::conflict(reply, found),
             Err(errno) => reply.error(errno),
         });
-        match convert::lock(owner, (start, end), kind, pid) {
-            Some(lock) => self.volume.get_lock(handle.0, lock, call),
-            None => call.finish(Err(Error::INVAL)),
-        }
+        self.volume.get_lock(handle.0, convert::lock(owner, (start, end), kind, 0), call);
     }
 
     fn setlk(
@@ -362,7 +353,7 @@ impl<C: Backend> Filesystem for Fuse<C> {
         owner: LockOwner,
         start: u64,
         end: u64,
-        kind: i32,
+        kind: LockType,
         pid: u32,
         wait: bool,
         reply: ReplyEmpty,
@@ -378,7 +369,7 @@ impl<C: Backend> Filesystem for Fuse<C> {
         ino: INodeNo,
         handle: FileHandle,
         owner: LockOwner,
-        kind: i32,
+        kind: LockType,
         pid: u32,
         wait: bool,
         reply: ReplyEmpty,
@@ -502,8 +493,9 @@ impl<C: Backend> Filesystem for Fuse<C> {
         ino: INodeNo,
         name: &OsStr,
         value: &[u8],
-        flags: i32,
+        flags: XattrFlags,
         _position: u32,
+        _kill_sgid: bool,
         reply: ReplyEmpty,
     ) {
         let request = &Asked::of(request, ino, None);
@@ -551,19 +543,16 @@ impl<C: Backend> Filesystem for Fuse<C> {
         request: &Request,
         ino: INodeNo,
         handle: FileHandle,
-        offset: i64,
-        whence: i32,
+        offset: u64,
+        whence: Whence,
         reply: ReplyLseek,
     ) {
         let request = &Asked::of(request, ino, Some(handle));
         let call = self.call(request, Kind::Lseek, move |result: Result<u64, _>| match result {
-            Ok(found) => reply.offset(i64::try_from(found).unwrap_or(i64::MAX)),
+            Ok(found) => reply.offset(found.min(i64::MAX.cast_unsigned())),
             Err(errno) => reply.error(errno),
         });
-        match convert::seek(offset, whence) {
-            Ok((offset, sought)) => self.volume.seek(handle.0, offset, sought, call),
-            Err(error) => call.finish(Err(error)),
-        }
+        self.volume.seek(handle.0, offset, convert::sought(whence), call);
     }
 
     fn fallocate(
@@ -573,7 +562,7 @@ impl<C: Backend> Filesystem for Fuse<C> {
         handle: FileHandle,
         offset: u64,
         length: u64,
-        mode: i32,
+        mode: FallocateFlags,
         reply: ReplyEmpty,
     ) {
         let request = &Asked::of(request, ino, Some(handle));
@@ -598,7 +587,7 @@ impl<C: Backend> Filesystem for Fuse<C> {
         offset_out: u64,
         length: u64,
         flags: CopyFileRangeFlags,
-        reply: ReplyWrite,
+        reply: ReplyCopyFileRange,
     ) {
         let request = &Asked::of(request, ino_out, Some(handle_out));
         let call = self.copied(request, ino_in, (ino_out, offset_out), reply);

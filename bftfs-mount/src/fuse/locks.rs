@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use super::Fuse;
 use super::asked::Asked;
 use crate::calls::enters_index;
-use crate::session::{Backend, Error, Interrupt};
+use crate::session::{Backend, Interrupt};
 use crate::stats::Kind;
 
 /// The requests that may wait for a lock. Clones share everything.
@@ -33,12 +33,11 @@ impl<C: Backend> Fuse<C> {
         &self,
         request: &Asked<'_>,
         (node, handle): (INodeNo, FileHandle),
-        (lock, class): (Option<Lock>, LockClass),
+        (lock, class): (Lock, LockClass),
         waits: bool,
         reply: ReplyEmpty,
     ) {
         let mut call = self.revealing(self.empty(request, Kind::Setlk, reply));
-        let Some(lock) = lock else { return call.finish(Err(Error::INVAL)) };
         if self.kernel.last_pages.is_ending() {
             return;
         }

@@ -4,7 +4,9 @@ use std::ops::Range;
 use std::time::Instant;
 
 use bftfs_fs::{Allocation, Ino};
-use fuser::{Errno, FileHandle, INodeNo, OpenFlags, ReplyEmpty, ReplyWrite, WriteFlags};
+use fuser::{
+    Errno, FileHandle, INodeNo, OpenFlags, ReplyCopyFileRange, ReplyEmpty, ReplyWrite, WriteFlags,
+};
 
 use super::asked::Asked;
 use super::replies::process;
@@ -153,7 +155,7 @@ impl<C: Backend> Fuse<C> {
         request: &Asked<'_>,
         ino_in: INodeNo,
         (ino_out, offset_out): (INodeNo, u64),
-        reply: ReplyWrite,
+        reply: ReplyCopyFileRange,
     ) -> Completion<u32> {
         let (volume, kernel) = (self.volume.clone(), self.kernel.clone());
         self.call(request, Kind::CopyFileRange, move |result: Result<u32, _>| match result {
@@ -161,7 +163,7 @@ impl<C: Backend> Fuse<C> {
                 let end = offset_out + u64::from(written);
                 volume.follow_kernel(ino_out.0, |pages| pages.written(end));
                 volume.attribute_cache().extended(Ino(ino_out.0), end);
-                reply.written(written);
+                reply.copied(written.into());
             }
             // The kernel copies by itself, from pages that may be old. Those of a mapping stay:
             // a read into one may be under way.

@@ -94,7 +94,8 @@ fn try_all(mount: &Mounted, who: Requester, is_denied: bool) -> Vec<Result<(), E
         call(|then| volume.create(who, d, b"new", 0o644, read, then)).map(drop),
         call(|then| volume.create(who, open, b"f", 0o644, read, then)).map(drop),
         call(|then| volume.tmpfile(who, d, 0o644, read, then)).map(drop),
-        call(|then| volume.mknod(who, d, b"node", 0o644, 0, then)).map(drop),
+        call(|then| volume.mknod(who, d, b"node", (bftfs_fs::FileType::Regular, 0o644), 0, then))
+            .map(drop),
         call(|then| volume.mkdir(who, d, b"dir", 0o755, then)).map(drop),
         call(|then| volume.symlink(who, d, b"symlink", b"target", then)).map(drop),
         call(|then| volume.link(who, f, d, b"link", then)).map(drop),

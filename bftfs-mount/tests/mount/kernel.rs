@@ -247,7 +247,7 @@ fn appends_of_two_mounts_do_not_overwrite_each_other(setting: Setting) {
     let mounts = [Mode::Strict, Mode::RoLookup].map(|mode| Mounted::new(&double, mode));
     fs::write(mounts[0].at("log"), b"").expect("create");
     thread::scope(|scope| {
-        for (mount, letter) in mounts.iter().zip([b'a', b'b']) {
+        for (mount, letter) in mounts.iter().zip(*b"ab") {
             scope.spawn(move || {
                 let open = OpenOptions::new().append(true).open(mount.at("log"));
                 let mut file = open.expect("open");
@@ -269,7 +269,7 @@ fn appends_of_two_mounts_are_whole(setting: Setting) {
     let mounts = [Mode::Relatime, Mode::RoLookup].map(|mode| Mounted::new(&double, mode));
     fs::write(mounts[0].at("log"), b"").expect("create");
     thread::scope(|scope| {
-        for (mount, letter) in mounts.iter().zip([b'a', b'b']) {
+        for (mount, letter) in mounts.iter().zip(*b"ab") {
             scope.spawn(move || {
                 let open = OpenOptions::new().append(true).open(mount.at("log"));
                 let (mut file, record) = (open.expect("open"), vec![letter; RECORD + 1]);

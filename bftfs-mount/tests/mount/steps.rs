@@ -94,7 +94,9 @@ fn call<T: Send + 'static>(begin: impl FnOnce(Completion<T>)) -> Result<T, Error
 /// The file, open: its volume, number and handle.
 fn open(lost_after: u64) -> (Volume<Bytewise>, u64, u64) {
     let real = Volume::new(direct(Double::default()), Mode::RoLookup);
-    let file = call(|then| real.mknod(ROOT, 1, b"f", 0o644, 0, then)).expect("mknod");
+    let file =
+        call(|then| real.mknod(ROOT, 1, b"f", (bftfs_fs::FileType::Regular, 0o644), 0, then))
+            .expect("mknod");
     let (size, steps, shared) = (SIZE.into(), 0.into(), Arc::<OnceLock<_>>::default());
     let bytewise = Bytewise { file, size, steps, lost_after, connection: Arc::clone(&shared) };
     let (commit_nanos, bytes_max) = (1 << 50, u64::MAX);

@@ -556,8 +556,6 @@ fn unknown_handles_and_invalid_arguments_are_refused() {
     assert_eq!(call(|then| volume.fsync(99, then)), Err(Error::BADF));
     let odd = call(|then| volume.rename(ROOT, (1, b"a"), (1, b"b"), 8, then));
     assert_eq!(odd, Err(Error::INVAL));
-    let directory = call(|then| volume.mknod(ROOT, 1, b"d", 0o040_755, 0, then));
-    assert_eq!(directory.map(|_| ()), Err(Error::INVAL));
     volume.release(99);
     volume.releasedir(99);
 }
@@ -569,7 +567,8 @@ fn a_listing_is_read_ahead_and_read_again_after_a_rewind() {
         let volume = Volume::new(direct(double.clone()), mode);
         for i in 0..3000 {
             let name = format!("{i:016}");
-            call(|then| volume.mknod(ROOT, 1, name.as_bytes(), 0o644, 0, then)).expect("mknod");
+            let file = (bftfs_fs::FileType::Regular, 0o644);
+            call(|then| volume.mknod(ROOT, 1, name.as_bytes(), file, 0, then)).expect("mknod");
         }
         let handle =
             call(|then| volume.opendir(ROOT, 1, OpenHow::default(), then)).expect("opendir");

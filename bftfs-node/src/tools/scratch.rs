@@ -88,7 +88,7 @@ impl<V: Serialize + DeserializeOwned + 'static> Scratch<V> {
     }
 
     fn decode(&self, bytes: &[u8]) -> Result<V, ScratchError> {
-        postcard::from_bytes(bytes).map_err(|error| self.failed(error))
+        postcard::from_bytes(bytes).map_err(|_| self.failed("an entry is damaged"))
     }
 
     pub(crate) fn get(&self, key: &[u8]) -> Result<Option<V>, ScratchError> {
@@ -103,7 +103,7 @@ impl<V: Serialize + DeserializeOwned + 'static> Scratch<V> {
     /// `export` the last resort.
     pub(crate) fn set(&mut self, key: &[u8], value: &V) -> Result<(), ScratchError> {
         let had_room = self.recent_bytes <= RECENT_BYTES_MAX;
-        let value = postcard::to_allocvec(value).expect("values serialise into memory");
+        let value = postcard::to_vec(value).expect("values serialise into memory");
         let bytes = ENTRY_BYTES + key.len() + value.len();
         if self.recent.insert(key.into(), value.into()).is_none() {
             self.recent_bytes += bytes;

@@ -141,6 +141,6 @@ impl Lie for EmptyPromises {
     }
 
     fn tick(&mut self, _: &mut Environment) -> Vec<Outgoing> {
-        self.0.drain(..).collect()
+        std::mem::take(&mut self.0)
     }
 }

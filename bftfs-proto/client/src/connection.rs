@@ -15,7 +15,7 @@ use bftfs_net::{ClientHandle, Clock};
 use bftfs_proto::client::{ClientEvent, Failure, How};
 use bftfs_proto::types::Mono;
 use bytes::Bytes;
-use parking_lot::{Mutex, MutexGuard, RwLock};
+use parking_lot::{Mutex, MutexGuard, RecursiveRwLock};
 
 use crate::backend::{Backend, Replicas};
 use crate::timer::Timer;
@@ -58,7 +58,7 @@ struct Shared<B> {
     state: Mutex<State>,
     listener: Mutex<Option<Arc<EventListener>>>,
     /// Shared by the threads that are handing changes to the backend.
-    sending: RwLock<()>,
+    sending: RecursiveRwLock<()>,
     last_handle: AtomicU64,
     timer: Timer,
 }
@@ -199,7 +199,7 @@ impl<B: Backend> Connection<B> {
             clock: Clock::default(),
             state: Mutex::new(state),
             listener: Mutex::default(),
-            sending: RwLock::default(),
+            sending: RecursiveRwLock::default(),
             last_handle: AtomicU64::new(0),
             timer: Timer::default(),
         };

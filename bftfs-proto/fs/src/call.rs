@@ -9,7 +9,6 @@ use alloc::vec::Vec;
 
 use bftfs_proto::contents::Contents;
 use bytes::Bytes;
-use postcard::ser_flavors::Size;
 use serde::{Deserialize, Serialize};
 
 use crate::operation::{Operation, Outcome, Response};
@@ -55,7 +54,7 @@ impl Call {
     /// The length of its encoding.
     #[must_use]
     pub fn encoded_len(&self) -> usize {
-        let head = postcard::serialize_with_flavor(self, Size::default());
+        let head = postcard::serialized_size(self);
         head.expect("our own types serialise") + self.operation.data().map_or(0, Bytes::len)
     }
 
@@ -144,7 +143,7 @@ fn encode<T: Serialize>(value: &T, room: usize) -> Vec<u8> {
 }
 
 fn append<T: Serialize>(value: &T, bytes: Vec<u8>) -> Vec<u8> {
-    postcard::to_extend(value, bytes).expect("our own types serialise to memory")
+    postcard::serialize_with_flavor(value, bytes).expect("our own types serialise to memory")
 }
 
 /// Whether replicas or other mounts wait for this encoded call only for a time, so that a mount

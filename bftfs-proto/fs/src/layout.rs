@@ -540,7 +540,7 @@ pub(crate) fn load<T: DeserializeOwned>(tree: &Tree, key: &[u8]) -> Option<T> {
 
 /// Writes a record.
 pub(crate) fn store<T: Serialize>(tree: &mut Tree, key: &[u8], record: &T) {
-    let bytes = postcard::to_allocvec(record).expect("records serialise into memory");
+    let bytes = postcard::to_vec(record).expect("records serialise into memory");
     tree.insert(key, bytes);
 }
 

@@ -26,6 +26,13 @@ use crate::version::SHOWING;
 
 pub use crate::roots::TlsError;
 
+/// The cryptography of every TLS connection, to replicas and to buckets.
+#[must_use]
+#[expect(deprecated, reason = "ring has no post-quantum key exchange: see docs/threat-model.md")]
+pub fn provider() -> CryptoProvider {
+    rustls::crypto::ring::default_provider()
+}
+
 /// Why a valid certificate of the CA is refused.
 #[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
 enum Refusal {
@@ -83,7 +90,7 @@ impl Trust {
         counters: Arc<Counters>,
         protocols: Vec<Vec<u8>>,
     ) -> Result<Self, TlsError> {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(provider());
         let roots = Arc::new(Roots::load(file, provider.clone())?);
         Ok(Self { provider, roots, members, counters, protocols, is_joint: file.is_joint() })
     }

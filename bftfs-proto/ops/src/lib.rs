@@ -14,7 +14,6 @@ mod service;
 mod socket;
 mod web;
 
-use std::convert::Infallible;
 use std::fmt::Display;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -124,7 +123,7 @@ pub enum DeskError {
 pub struct Desk {
     socket: Option<PathBuf>,
     http: Option<SocketAddr>,
-    _stop: oneshot::Sender<Infallible>,
+    _stop: oneshot::Sender<!>,
 }
 
 impl Desk {
@@ -210,7 +209,7 @@ async fn accept<S, F>(
     what: &str,
     next: impl AsyncFn() -> io::Result<S>,
     serve: impl Fn(S) -> F,
-) -> Infallible
+) -> !
 where
     F: Future<Output: Send> + Send + 'static,
 {

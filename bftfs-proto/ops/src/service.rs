@@ -1,6 +1,5 @@
 //! What a service manager such as systemd is told (sd_notify(3)). Without one, nothing happens.
 
-use std::convert::Infallible;
 use std::future::pending;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, OnceLock};
@@ -33,7 +32,7 @@ pub fn notify_ready(status: &str) {
 /// If no thread can be started. `work` is not done then.
 pub fn while_starting<T>(status: &str, work: impl FnOnce() -> T) -> io::Result<T> {
     let limit = sd_notify::watchdog_enabled().unwrap_or(Duration::MAX);
-    let (working, ended) = mpsc::channel::<Infallible>();
+    let (working, ended) = mpsc::channel::<!>();
     let report = move || {
         while ended.recv_timeout(START_PATIENCE.min(limit / 3)) == Err(RecvTimeoutError::Timeout) {
             notify(&[NotifyState::Ready, NotifyState::Status(status), NotifyState::Watchdog]);
@@ -53,8 +52,8 @@ pub fn notify_stopping(status: &str, more: Duration) {
 }
 
 /// Resets the watchdog as long as the process answers. If it hangs, it is restarted.
-pub(crate) async fn feed_watchdog<P: Operated>(process: Arc<P>) -> Infallible {
-    let Some(limit) = sd_notify::watchdog_enabled() else { return pending().await };
+pub(crate) async fn feed_watchdog<P: Operated>(process: Arc<P>) -> ! {
+    let Some(limit) = sd_notify::watchdog_enabled() else { pending().await };
     loop {
         if process.perform(OperatorCommand::Status).await.is_ok() {
             notify(&[NotifyState::Watchdog]);

@@ -1,7 +1,6 @@
 //! The socket: a connection carries one command and its reply, each a line of JSON. Whoever sends
 //! nothing gets the status.
 
-use std::convert::Infallible;
 use std::fs;
 use std::future::pending;
 use std::io::{self, Read as _, Write as _};
@@ -90,11 +89,8 @@ pub(crate) fn listen(path: &Path) -> Result<UnixListener, DeskError> {
     UnixListener::bind(path).map_err(failed)
 }
 
-pub(crate) async fn serve<P: Operated>(
-    listener: Option<UnixListener>,
-    process: Arc<P>,
-) -> Infallible {
-    let Some(listener) = listener else { return pending().await };
+pub(crate) async fn serve<P: Operated>(listener: Option<UnixListener>, process: Arc<P>) -> ! {
+    let Some(listener) = listener else { pending().await };
     let next = async || listener.accept().await.map(|(stream, _)| stream);
     accept("the socket", next, |stream| answer(stream, process.clone())).await
 }

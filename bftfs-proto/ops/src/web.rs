@@ -1,6 +1,5 @@
 //! The HTTP listener. It only reports: commands need the socket, which has an owner.
 
-use std::convert::Infallible;
 use std::future::pending;
 use std::net::{SocketAddr, TcpListener as StdListener};
 use std::sync::Arc;
@@ -37,11 +36,8 @@ pub(crate) fn listen(address: SocketAddr) -> Result<TcpListener, DeskError> {
     listener.map_err(|error| DeskError::Http(address, error))
 }
 
-pub(crate) async fn serve<P: Operated>(
-    listener: Option<TcpListener>,
-    process: Arc<P>,
-) -> Infallible {
-    let Some(listener) = listener else { return pending().await };
+pub(crate) async fn serve<P: Operated>(listener: Option<TcpListener>, process: Arc<P>) -> ! {
+    let Some(listener) = listener else { pending().await };
     let next = async || listener.accept().await.map(|(stream, _)| stream);
     accept("the HTTP listener", next, |stream| talk(stream, process.clone())).await
 }
@@ -51,7 +47,7 @@ async fn talk<P: Operated>(stream: TcpStream, process: Arc<P>) {
         let process = process.clone();
         async move {
             let (head, _) = request.into_parts();
-            Ok::<_, Infallible>(respond(&*process, &head.method, head.uri.path()).await)
+            Ok::<_, !>(respond(&*process, &head.method, head.uri.path()).await)
         }
     });
     let connection = http1::Builder::new().keep_alive(false).to_owned();

@@ -140,7 +140,10 @@ fn kinds() -> Vec<u8> {
 fn every_kind_of_message_is_drawn() {
     // For a kind that it knows, the decoder asks for more bytes.
     let is_known = |kind: &u8| {
-        postcard::from_bytes::<Message>(&[*kind]) != Err(postcard::Error::SerdeDeCustom)
+        !matches!(
+            postcard::from_bytes::<Message>(&[*kind]),
+            Err(postcard::DeserializerError::Custom(_))
+        )
     };
     assert_eq!(kinds(), Vec::from_iter((0..128).filter(is_known)));
 }

@@ -39,8 +39,8 @@ impl Noise {
     /// generating data does not affect measurements.
     pub fn fill(&self, number: u64, chunk: &mut [u8]) {
         let key = mix(number);
-        for (to, from) in chunk.chunks_mut(8).zip(self.base.chunks_exact(8)) {
-            let word = u64::from_le_bytes(from.try_into().expect("eight bytes")) ^ key;
+        for (to, from) in chunk.chunks_mut(8).zip(self.base.as_chunks().0) {
+            let word = u64::from_le_bytes(*from) ^ key;
             to.copy_from_slice(&word.to_le_bytes()[..to.len()]);
         }
     }

@@ -1,6 +1,5 @@
 //! Buckets without the feature `cold`: their settings are refused, so none can exist.
 
-use std::convert::Infallible;
 use std::path::Path;
 
 use anyhow::{Result, bail};
@@ -9,7 +8,7 @@ use bftfs_store::bucket::OpenBucket;
 /// The settings of a bucket.
 #[derive(Debug)]
 pub struct NoSettings {
-    never: Infallible,
+    never: !,
 }
 pub use NoSettings as ColdSettings;
 

@@ -43,7 +43,7 @@ pub(super) struct Http {
 impl Http {
     pub(super) fn new(server: &Server, silence: Duration) -> anyhow::Result<Self> {
         // This fails only if the process has a provider already.
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        let _ = bftfs_net::tls::provider().install_default();
         let client = reqwest::Client::builder()
             .no_proxy()
             .redirect(redirect::Policy::none())

@@ -51,7 +51,7 @@ impl IndexStamp {
     }
 
     pub(crate) fn encode(&self, seal: &Seal) -> Vec<u8> {
-        postcard::to_allocvec(&(VERSION, seal.tag, self)).expect("a stamp can be encoded")
+        postcard::to_vec(&(VERSION, seal.tag, self)).expect("a stamp can be encoded")
     }
 
     pub(crate) fn decode(bytes: &[u8], seal: &Seal) -> io::Result<Self> {

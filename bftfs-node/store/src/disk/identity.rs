@@ -99,7 +99,7 @@ impl IdentityFile {
     }
 
     fn write_through(&self, temporary: &str, disk: &Disk) -> Result<(), DataError> {
-        let payload = postcard::to_allocvec(self).expect("an identity can be encoded");
+        let payload = postcard::to_vec(self).expect("an identity can be encoded");
         let write = || -> io::Result<()> {
             let bytes =
                 Blob::encode_as(self.format, &IDENTITY_MAGIC, &Seal::OPEN, &payload, IDENTITY_MAX)?;

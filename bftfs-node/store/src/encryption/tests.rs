@@ -1,5 +1,4 @@
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 
 use super::*;
 
@@ -10,7 +9,7 @@ fn key(name: &str) -> ObjectKey {
 fn encrypt(key: &ObjectKey, plain: &[u8], random: &mut fastrand::Rng) -> Vec<u8> {
     let fill = |nonces: &mut [u8]| {
         random.fill(nonces);
-        Ok::<_, Infallible>(())
+        Ok::<_, !>(())
     };
     key.encrypt(plain, fill).unwrap()
 }
@@ -92,7 +91,7 @@ fn the_vectors_of_the_manual_hold() {
     let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>();
     let count = |bytes: &mut [u8]| {
         bytes.iter_mut().zip(0..).for_each(|(byte, number)| *byte = number);
-        Ok::<_, Infallible>(())
+        Ok::<_, !>(())
     };
     let master = MasterKey::new(&std::array::from_fn(|n| n.try_into().unwrap()));
     let key = master.object("packs/a");

@@ -48,7 +48,7 @@ impl Bookmark {
     /// Overwrites the file in place. It is smaller than a sector.
     pub(crate) fn write(self, disk: &Disk, name: &str, seal: &Seal) {
         let write = || {
-            let payload = postcard::to_allocvec(&self).map_err(io::Error::other)?;
+            let payload = postcard::to_vec(&self).map_err(io::Error::other)?;
             let file = disk.reopen(name).or_else(|_| disk.create(name))?;
             file.write(&Blob::encode(&MAGIC, seal, &payload, MAX)?, 0)
         };

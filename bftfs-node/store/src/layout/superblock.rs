@@ -65,7 +65,7 @@ impl Superblock {
 
     fn write_to(&self, file: &DiskFile, disk: &Disk, seal: &Seal) -> std::io::Result<()> {
         assert!(self.is_ordered(), "a start would refuse these packs: {:?}", self.packs);
-        let payload = postcard::to_allocvec(self).map_err(std::io::Error::other)?;
+        let payload = postcard::to_vec(self).map_err(std::io::Error::other)?;
         file.write(&Blob::encode(&MAGIC, seal, &payload, MAX)?, 0)?;
         disk.sync(file)
     }

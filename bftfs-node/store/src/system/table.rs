@@ -46,7 +46,7 @@ fn encode(entry: &IndexEntry) -> Option<Slice> {
 }
 
 fn decode(bytes: &[u8]) -> io::Result<IndexEntry> {
-    postcard::from_bytes(bytes).map_err(io::Error::other)
+    postcard::from_bytes(bytes).map_err(|_| io::Error::other("an entry of the index is damaged"))
 }
 
 #[derive(Debug)]

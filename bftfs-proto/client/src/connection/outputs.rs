@@ -107,7 +107,7 @@ impl<B: Backend> Shared<B> {
     fn send(self: &Arc<Self>, request: u64, operation: Bytes, how: How, needs_answer: bool) {
         let shared = Arc::clone(self);
         let done: Done = Box::new(move |result| unnested(move || shared.answered(request, result)));
-        let sending = (!how.is_read()).then(|| self.sending.read_recursive());
+        let sending = (!how.is_read()).then(|| self.sending.read());
         if sending.is_some() && self.state.lock().unwanted.remove(&request) {
             drop(sending);
             return done(Err(Failure::Deadline));

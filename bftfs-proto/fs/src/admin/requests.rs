@@ -91,7 +91,7 @@ impl Room {
         }
         let (count, bytes) = self.0.entry(request.administrator).or_default();
         *count += 1;
-        *bytes += postcard::to_allocvec(request).expect("it serialises into memory").len();
+        *bytes += postcard::to_vec(request).expect("it serialises into memory").len();
         *count <= WAITING_MAX && *bytes <= WAITING_BYTES_MAX
     }
 }

@@ -40,7 +40,7 @@ impl Xattrs {
             let bytes = entry.try_read().ok()?;
             let acl = Acl::decode(&bytes).ok().filter(|acl| acl.encode() == *bytes)?;
             if kind == AclKind::Access {
-                self.mode = Some(acl.mode()).filter(|_| !acl.is_minimal());
+                self.mode = (!acl.is_minimal()).then(|| acl.mode());
                 self.mode?;
             }
         }

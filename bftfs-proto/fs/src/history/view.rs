@@ -17,7 +17,7 @@ impl Operation {
     /// changes something, asks for the right to, or is about no file's records.
     #[must_use]
     pub fn at(self, snapshot: u64) -> Option<Self> {
-        let read = postcard::to_allocvec(&self.for_snapshot()?).ok()?.into();
+        let read = postcard::to_vec(&self.for_snapshot()?).ok()?.into();
         Some(Self::At { snapshot, read })
     }
 

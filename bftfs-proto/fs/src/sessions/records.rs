@@ -120,7 +120,7 @@ impl Reader<'_> {
         // The encoding is that of vectors, which serde would write byte by byte.
         let records: Vec<(Bytes, Bytes)> =
             records.into_iter().map(|(key, value)| (key.into(), value.into())).collect();
-        let encoded = postcard::to_extend(&records, Vec::<u8>::with_capacity(bytes));
+        let encoded = postcard::serialize_with_flavor(&records, Vec::<u8>::with_capacity(bytes));
         Ok(Response::Data(encoded.expect("records serialise into memory").into()))
     }
 }

@@ -198,7 +198,7 @@ fn the_replicas_take_only_sound_locks_from_the_custodian() {
     let (mut rig, _, file) = locked();
     // The file, the first and the last byte, the sort, session, owner, process and user.
     let back = |locks: &[[u64; 8]]| {
-        let locks = postcard::to_allocvec(locks).unwrap().into();
+        let locks = postcard::to_vec(locks).unwrap().into();
         Operation::ReturnCustody { ino: file.ino, locks }
     };
     let lock = |Ino(ino), start, end| [ino, start, end, 3, 77, 1, 1, 5];

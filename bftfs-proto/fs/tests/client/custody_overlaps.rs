@@ -110,7 +110,7 @@ fn a_custody_blocks_no_file_that_was_made_after_its_delegation() {
 fn a_custodian_gets_no_lock_of_a_file_that_it_never_could_lock() {
     let (mut rig, top, ino) = out_of_reach();
     // The file, the first and the last byte, the sort, session, owner, process and user.
-    let locks = postcard::to_allocvec(&[[ino.0, 0, 0, 3, 1, 1, 1, 0]][..]).unwrap().into();
+    let locks = postcard::to_vec(&[[ino.0, 0, 0, 3, 1, 1, 1, 0]][..]).unwrap().into();
     rig.start(0, plain(Operation::ReturnCustody { ino: top, locks }));
     assert_eq!(rig.administer(lock(ino)), LOCKED);
 }

@@ -41,7 +41,7 @@ fn redate(all: &Path, kind: &str, year: i32) -> (CertificateDer<'static>, Identi
 fn released_accept(leaf: &CertificateDer<'static>, now: UnixTime) -> [bool; 2] {
     let mut roots = rustls::RootCertStore::empty();
     roots.add(leaf.clone()).unwrap();
-    let (roots, provider) = (Arc::new(roots), Arc::new(rustls::crypto::ring::default_provider()));
+    let (roots, provider) = (Arc::new(roots), Arc::new(provider()));
     let dialer = WebPkiServerVerifier::builder_with_provider(roots.clone(), provider.clone());
     let acceptor = WebPkiClientVerifier::builder_with_provider(roots, provider);
     let name = NAME.try_into().unwrap();
@@ -59,7 +59,7 @@ fn released_peers_accept_what_is_presented_whatever_the_file_and_their_clocks_sa
         let (in_file, identity) = redate(all.path(), "replica", year);
         assert_eq!(released_accept(&in_file, UnixTime::now()), [false; 2]);
         assert!(identity.presented_days(true) > Some(2_000_000));
-        let presented = Presented::new(&identity, true, &rustls::crypto::ring::default_provider());
+        let presented = Presented::new(&identity, true, &provider());
         // A file that is valid now would expire again.
         bftfs_certs::joint::renew(&all.path().join("0"), 1).unwrap();
         let shown = rustls::client::ResolvesClientCert::resolve(&*presented.unwrap(), &[], &[]);

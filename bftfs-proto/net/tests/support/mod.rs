@@ -166,7 +166,7 @@ fn roots(dir: &Dir) -> RootCertStore {
 }
 
 fn provider() -> Arc<rustls::crypto::CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
+    Arc::new(bftfs_net::tls::provider())
 }
 
 /// Dials replica `id` with any certificate, and waits until it opens a stream or closes the

@@ -83,7 +83,7 @@ impl<'a> TreeEntry<'a> {
         let reference = self.leaf.reference(self.at)?;
         let here = self.leaf.link(self.at).as_deref().map(Value::to_keep);
         let bytes = here.or_else(|| self.fetch(reference).ok())?;
-        let digest = Some(reference.digest).filter(|_| reference != Reference::DIRTY);
+        let digest = (reference != Reference::DIRTY).then_some(reference.digest);
         Some(Shared { bytes, digest })
     }
 

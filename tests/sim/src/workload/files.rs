@@ -430,7 +430,10 @@ impl Chooser<'_> {
 
     fn attributes(&mut self) -> SetAttributes {
         let times = [SetTime::Now, SetTime::At(Time { sec: -3, nsec: 7 })];
-        let mut time = || Some(times[self.rng.usize(0..2)]).filter(|_| self.rng.u8(0..3) == 0);
+        let mut time = || {
+            let time = times[self.rng.usize(0..2)];
+            (self.rng.u8(0..3) == 0).then_some(time)
+        };
         let (atime, mtime) = (time(), time());
         SetAttributes {
             mode: self.rng.bool().then(|| self.mode()),

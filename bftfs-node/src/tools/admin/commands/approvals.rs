@@ -204,7 +204,7 @@ pub(super) fn approve(
     println!("{made} of {count} changes are made");
     let last = waiting.pop_if(|_| failed == 0);
     for requested in waiting {
-        requested.report(as_json);
+        let _status_of_the_last_counts = requested.report(as_json);
     }
     ensure!(failed == 0, "{failed} of {count} changes were not approved: see above");
     last.map_or(Ok(()), |requested| Err(requested.into()))

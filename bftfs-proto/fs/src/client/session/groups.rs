@@ -217,11 +217,11 @@ impl Check {
 /// The tag, the permissions and the user or group of each entry of an ACL.
 fn entries(acl: &[u8]) -> Vec<(u16, u16, u32)> {
     let after_version = acl.get(4..).unwrap_or_default();
-    let decode = |entry: &[u8]| {
+    let decode = |entry: &[u8; 8]| {
         let half = |at: usize| u16::from_le_bytes([entry[at], entry[at + 1]]);
         (half(0), half(2), u32::from(half(4)) | u32::from(half(6)) << 16)
     };
-    after_version.chunks_exact(8).map(decode).collect()
+    after_version.as_chunks().0.iter().map(decode).collect()
 }
 
 /// Whether a further group could take rights in `mask` from `who`, by the algorithm in acl(5). It

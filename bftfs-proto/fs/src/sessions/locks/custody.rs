@@ -72,7 +72,7 @@ impl LockTable {
         for (ino, FileLocks { held, users, .. }) in &self.0 {
             all.extend(held.iter().map(|it| (ino, it, users.get(&it.owner).unwrap_or(&0))));
         }
-        postcard::to_allocvec(&all).expect("locks serialise into memory").into()
+        postcard::to_vec(&all).expect("locks serialise into memory").into()
     }
 
     /// Decodes locks, and gives them to a session. `None` if they are malformed, too many, or of
@@ -199,7 +199,7 @@ impl Writer<'_> {
         let locks = LockTable(reader.locks_within(&files).collect());
         let (first, last) = files.into_inner();
         layout::store(self.tree, &key(last), &Custody { first, session: self.session });
-        let mut answer = postcard::to_allocvec(&(first, last)).expect("numbers serialise");
+        let mut answer = postcard::to_vec(&(first, last)).expect("numbers serialise");
         answer.extend(locks.encode());
         Ok(Response::Data(answer.into()))
     }

@@ -38,9 +38,9 @@ pub(crate) trait Record: Default {
     fn encode(self) -> Vec<u8> {
         let (head, users) = self.split();
         let encoded = if users == Self::Users::default() {
-            postcard::to_allocvec(&head)
+            postcard::to_vec(&head)
         } else {
-            postcard::to_allocvec(&(head, users))
+            postcard::to_vec(&(head, users))
         };
         encoded.expect("records serialise into memory")
     }

@@ -76,7 +76,7 @@ fn the_longest_path_fits_into_the_log_and_depth_escapes_no_hold() {
     assert_eq!(host.by(ADMIN, erasure.clone()), Err(Errno::EPERM));
     host.order_as(ADMIN, &release("a/d"));
     host.order_as(ADMIN, &erasure);
-    assert!(postcard::to_allocvec(&log(&mut host).pop()).unwrap().len() < 900);
+    assert!(postcard::to_vec(&log(&mut host).pop()).unwrap().len() < 900);
 }
 
 #[test]

@@ -49,7 +49,7 @@ impl Pair {
             aim(&mut operation, &self.model);
             self.call(GUEST, &who, &operation);
             for snapshot in self.model.snapshots() {
-                let read = postcard::to_allocvec(&operation).unwrap().into();
+                let read = postcard::to_vec(&operation).unwrap().into();
                 self.call(GUEST, &who, &Operation::At { snapshot, read });
             }
         } else if let Step::Close(session) = step {

@@ -173,8 +173,7 @@ fn an_archive_with_countless_schedules_is_refused() {
     host.take();
     for at in 0..=bftfs_fs::history::PLACES_MAX {
         let name = format!("s{at}");
-        let record =
-            postcard::to_allocvec(&(name.as_str(), DAY, DAY, host.time / 1_000_000_000 + 60));
+        let record = postcard::to_vec(&(name.as_str(), DAY, DAY, host.time / 1_000_000_000 + 60));
         host.tree.insert(&[&[28, 1][..], name.as_bytes()].concat(), record.unwrap());
     }
     assert_ne!(check(&host.tree), []);

@@ -96,7 +96,7 @@ fn nothing_but_a_read_of_files_is_executed_in_a_snapshot() {
         remove(&[snapshot]),
         lookup(ROOT, "f").at(snapshot).unwrap(),
     ];
-    let others = others.iter().map(|other| postcard::to_allocvec(other).unwrap());
+    let others = others.iter().map(|other| postcard::to_vec(other).unwrap());
     for read in others.chain([vec![], vec![255; 9]]) {
         assert_eq!(host.root(Operation::At { snapshot, read: read.into() }), Err(Errno::EROFS));
     }

@@ -100,7 +100,8 @@ impl Program<'_> {
         let (usual, mut judged) = (self.usual_calls().await?, Vec::new());
         while self.me.now() < end.get() {
             let is_judged = !is_attacked || end.get() < u64::MAX;
-            judged.extend(Some(self.round().await?).filter(|_| is_judged));
+            let round = self.round().await?;
+            judged.extend(is_judged.then_some(round));
             let is_early = self.me.now() + ASSAULT_NANOS < self.schedule.attack().end;
             let longest = if is_early { EARLY_PAUSE_NANOS } else { PAUSE_NANOS };
             self.me.sleep(self.me.draw(0..longest)).await;

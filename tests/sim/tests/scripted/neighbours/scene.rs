@@ -64,8 +64,8 @@ impl Scene {
 
     /// Moves the replicas to their sites, and the mounts to these `homes`.
     pub(crate) fn spread(&mut self, mut sites: Sites, homes: &[usize]) {
-        for at in 0..4 {
-            let trips = (0..4).map(ReplicaId).zip(sites.trips[at].map(|trip| trip * MILLI));
+        for (at, row) in sites.trips[..4].iter().enumerate() {
+            let trips = (0..4).map(ReplicaId).zip(row.map(|trip| trip * MILLI));
             self.net.step(at, Input::RoundTrips(trips.collect()));
         }
         sites.homes = homes.to_vec();

@@ -20,7 +20,7 @@ impl ColdRig {
 
 /// Whether any file has the contents of this block.
 fn is_found(dir: &Path, n: u8) -> bool {
-    let has = |bytes: &Vec<u8>| bytes.chunks_exact(4096).any(|it| it == [n; 4096]);
+    let has = |bytes: &Vec<u8>| bytes.as_chunks::<4096>().0.contains(&[n; 4096]);
     ["store", "bucket"].iter().any(|name| record::files(&dir.join(name)).values().any(has))
 }
 
