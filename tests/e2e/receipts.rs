@@ -144,7 +144,7 @@ fn each_name_gets_a_receipt_whatever_the_others_are() {
         for out in r m/kept/r; do
             fails ./huge each t --latest 2 --out $out
             diff -r {r,$out}/$day
-            [[ $(ls -A $out | xargs) == ".changed $day" && ! -e $out/$day/huge ]]
+            [[ $(ls -A $out | xargs) == ".changed .signer $day" && ! -e $out/$day/huge ]]
             fails 'another path' each kept --latest 2 --out $out
             # It is tried for as long as it has no receipt.
             for _ in 1 2; do

@@ -55,7 +55,7 @@ impl Site<'_> {
     }
 
     fn check_receipts(&self) -> Result<()> {
-        self.run(EAST, "diff -r -x '*.sig' -x .changed receipts/east receipts/north")?;
+        self.run(EAST, "diff -r -x '*.sig' -x '.*' receipts/east receipts/north")?;
         let lacking = (1..=self.step).find(|step| {
             let (snapshot, day) = (self.snapshot(*step), &self.days[*step as usize - 1]);
             let last = format!("{step}-{}", self.plan.cases_per_step);
