@@ -6,7 +6,7 @@ mod time;
 use std::io::{self, Read};
 use std::time::Duration;
 
-use bytesize::ByteSize;
+use bytesize::Unit;
 
 pub use time::{BadTime, PERIOD_YEAR_DAYS, TimeKind};
 
@@ -37,7 +37,7 @@ const SIZE_WORDS: [(&str, &str); 11] = [
 pub fn parse_bytes(text: &str) -> Result<u64, String> {
     let full = with_full_unit(text.trim().to_ascii_lowercase());
     let has_unit = full.ends_with(|c: char| c.is_ascii_alphabetic());
-    let bytes = if has_unit { full.parse().ok().map(|ByteSize(n)| n) } else { full.parse().ok() };
+    let bytes = if has_unit { times_unit(&full) } else { full.parse().ok() };
     // TOML integers are signed.
     let bytes = bytes.filter(|bytes| i64::try_from(*bytes).is_ok());
     bytes.ok_or_else(|| format!("{text:?} is no number of bytes like 1500000, 200M or 1T"))
@@ -54,6 +54,18 @@ pub fn parse_quota(text: &str) -> Result<u64, String> {
              bytes"
         )),
         _ => parse_bytes(text),
+    }
+}
+
+/// Replicas of all releases must read the same number from a cluster file. So the product is not
+/// left to `bytesize`, whose versions round fractions differently.
+#[expect(clippy::cast_possible_truncation, reason = "the caller refuses what is too large")]
+fn times_unit(text: &str) -> Option<u64> {
+    let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit() && c != '.')?);
+    let unit: Unit = unit.trim_start().parse().ok()?;
+    match number.parse::<u64>() {
+        Ok(whole) => whole.checked_mul(1_u64 * unit),
+        Err(_) => Some((number.parse::<f64>().ok()? * unit) as u64),
     }
 }
 
@@ -136,6 +148,18 @@ pub fn read_text(file: impl Read) -> io::Result<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_size_is_the_number_that_earlier_releases_read() {
+        for (text, bytes) in [
+            ("4.1TB", 4_099_999_999_999),
+            ("10\u{a0}GB", 10_000_000_000),
+            ("1.5\u{202f}TiB", 3 << 39),
+            ("9007199254740993B", 9_007_199_254_740_993),
+        ] {
+            assert_eq!(parse_bytes(text), Ok(bytes), "{text}");
+        }
+    }
 
     #[test]
     fn sizes_are_read_as_dd_reads_them() {
