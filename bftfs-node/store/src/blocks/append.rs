@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bftfs_proto::contents::PIECE_BYTES;
 use bftfs_state::Digest;
 use bytes::Bytes;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::{FairMutex, FairMutexGuard};
 
 use super::entries::EntryWriter;
 use super::listing::write_list;
@@ -30,7 +30,8 @@ const SYNC_BYTES: u64 = 4 << 20;
 #[derive(Clone, Debug)]
 pub(crate) struct Shared {
     map: Arc<BlockMap>,
-    appender: Arc<Mutex<Appender>>,
+    /// Fair, because tasks that have more to write take it again at once.
+    appender: Arc<FairMutex<Appender>>,
 }
 
 impl Deref for Shared {
@@ -52,11 +53,11 @@ impl Shared {
             new_names: false,
             aligned: AlignedBuffer::default(),
         };
-        Self { map, appender: Arc::new(Mutex::new(appender)) }
+        Self { map, appender: Arc::new(FairMutex::new(appender)) }
     }
 
     /// Locked before the index, never after it.
-    pub(crate) fn appender(&self) -> MutexGuard<'_, Appender> {
+    pub(crate) fn appender(&self) -> FairMutexGuard<'_, Appender> {
         self.appender.lock()
     }
 
