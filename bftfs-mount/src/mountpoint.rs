@@ -81,8 +81,7 @@ pub fn check(path: &Path) -> Result<PathBuf, MountPointError> {
 
 /// Mounts on `path` and returns the session. The first request of the kernel is answered then.
 ///
-/// The superuser mounts with mount(2), because fuser would omit the subtype. For others fuser calls
-/// `fusermount3`.
+/// The superuser mounts with mount(2). For others fuser calls `fusermount3`.
 ///
 /// # Errors
 /// The error of the system or the message of `fusermount3`.

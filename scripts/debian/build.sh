@@ -48,13 +48,12 @@ llvm_profdata() {
         "llvm-profdata-$llvm" "$prefix/bin/llvm-profdata"; do
         ! command -v "$program" || return 0
     done
-    if command -v micromamba >/dev/null; then
+    if rustup component add llvm-tools >&2; then
+        echo "$(rustc --print target-libdir)/../bin/llvm-profdata"
+    else
         micromamba create --yes --quiet --root-prefix "$prefix.root" --prefix "$prefix" \
             --override-channels --channel conda-forge "llvm-tools=$llvm" >&2 &&
             echo "$prefix/bin/llvm-profdata"
-    else
-        rustup component add llvm-tools >&2 &&
-            echo "$(rustc --print target-libdir)/../bin/llvm-profdata"
     fi
 }
 

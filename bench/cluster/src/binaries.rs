@@ -48,6 +48,8 @@ fn folders() -> Result<Vec<PathBuf>> {
     }
     let program = env::current_exe().context("cannot find the path of this program")?;
     let beside = program.parent().map(PathBuf::from);
-    let above = beside.as_ref().and_then(|b| b.parent()).map(PathBuf::from);
+    // Cargo puts tests some levels below the programs of their profile.
+    let above = program.ancestors().skip(2).find(|it| it.join(".cargo-lock").exists());
+    let above = above.map(PathBuf::from);
     Ok(beside.into_iter().chain(above).collect())
 }

@@ -50,7 +50,7 @@ pub(crate) fn installed(name: &str, version: &str) -> Result<PathBuf> {
 fn folder() -> Result<PathBuf> {
     let own = env::current_exe().context("cannot find the path of this program")?;
     match own.ancestors().nth(2) {
-        Some(target) if own.with_file_name("deps").is_dir() => Ok(target.join("tools")),
+        Some(target) if own.with_file_name(".cargo-lock").exists() => Ok(target.join("tools")),
         _ => Ok(env::home_dir().context("HOME is not set")?.join(".cache/bftfs/tools")),
     }
 }
