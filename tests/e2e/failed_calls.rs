@@ -32,7 +32,7 @@ const REFUSALS: &str = r#"
     logs 'mkdir "/.snapshots/s/d" .* EROFS: snapshots are read-only' mkdir .snapshots/s/d
     logs 'fallocate "/big" .* ENOSPC: no room in the quota, .*(df .*' fallocate -l 2T big
     mkdir d; touch d/$'a\n"\e\xff'; mv d e
-    logs 'setattr "/e/a\\n\\"\\u{1b}\\xff" by uid 7 failed with EPERM' as 7 chmod 0 e/a*
+    logs 'setattr "/e/a\\x0a\\x22\\x1b\\xff" by uid 7 failed with EPERM' as 7 chmod 0 e/a*
     fails '' grep ENOENT ../errors
 "#;
 

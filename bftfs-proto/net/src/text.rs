@@ -1,13 +1,15 @@
 //! Users' names in the output of commands.
 
+use unicode_properties::GeneralCategoryGroup::{Other, Separator};
+use unicode_properties::UnicodeGeneralCategory as _;
+
 /// A name as text. Backslashes and all bytes that are no printable UTF-8 become `\xNN`, which
 /// `$'...'` in bash(1) turns back.
 #[must_use]
 pub fn shown(name: &[u8]) -> String {
     escape(name, |letter| match letter {
         ' '..='~' => letter != '\\',
-        // Combining marks count as printable only after another letter.
-        _ => format!("a{letter}").escape_debug().count() == 2,
+        _ => !matches!(letter.general_category_group(), Other | Separator),
     })
 }
 
@@ -35,4 +37,18 @@ fn escape(name: &[u8], is_printable: fn(char) -> bool) -> String {
         text.extend(chunk.invalid().iter().map(escaped));
     }
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_letters_and_marks_of_any_script_stay_and_invisible_characters_do_not() {
+        for name in ["Cafe\u{301} 1", "हिन्दी", "ที่", "\u{2764}\u{fe0f}"] {
+            assert_eq!(shown(name.as_bytes()), name);
+        }
+        let invisible = shown("\u{85}\u{a0}\u{200b}\u{2028}\u{202e}\u{e000}".as_bytes());
+        assert!(invisible.is_ascii(), "{invisible:?}");
+    }
 }

@@ -1,9 +1,9 @@
 //! The names by which the kernel last knew its files. Its requests have only their numbers.
 
 use std::collections::HashMap;
-use std::fmt::Write as _;
 
 use bftfs_fs::{Ino, ROOT};
+use bftfs_net::text::shown;
 use bytes::Bytes;
 
 use crate::calls::Place;
@@ -77,10 +77,7 @@ impl Paths {
         let mut path = if ino == ROOT { String::new() } else { format!("inode {ino}") };
         for name in names.iter().rev() {
             path.push('/');
-            for chunk in name.utf8_chunks() {
-                let (text, rest) = (chunk.valid().escape_debug(), chunk.invalid().escape_ascii());
-                let _ = write!(path, "{text}{rest}");
-            }
+            path += &shown(name).replace('"', "\\x22");
         }
         format!("\"{}\"", if path.is_empty() { "/" } else { &path })
     }
