@@ -168,7 +168,8 @@ fn each_name_gets_a_receipt_whatever_the_others_are() {
 
         # An archive gets its first receipts from a named snapshot.
         admin snapshot take first
-        admin receipt first t --each --out old; cmp old/first/file/entries r/$day/file/entries
+        admin receipt first t --each --sign key --signer east --out old
+        cmp old/first/file/entries r/$day/file/entries
         fails ./huge each t --latest 1 --out old; [[ -z $(ls -A old/$day) ]]
         admin receipt day t/names --latest 1 --out whole --sign key --signer east
         [[ -z $(each t/names --latest 1 --out whole) ]]
