@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use bftfs_config::input::TimeKind;
 use bftfs_dev::say;
 use bftfs_dev::testbed::{Link, REPLICA_HOSTS};
-use bftfs_net::input::TimeKind;
 use clap::{Args, ValueEnum, value_parser};
 use serde::Serialize;
 use serde_json::json;

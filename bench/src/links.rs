@@ -3,8 +3,8 @@
 use std::num::NonZeroU64;
 use std::time::Duration;
 
+use bftfs_config::input::TimeKind;
 use bftfs_dev::testbed::{Link, parse_rate};
-use bftfs_net::input::TimeKind;
 use clap::Args;
 
 /// The longest delay. With it, a column without caches takes many hours.

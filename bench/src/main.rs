@@ -52,7 +52,7 @@ mod workloads;
 
 static VERSION: LazyLock<String> = LazyLock::new(|| {
     let lacks = if cfg!(feature = "full") { "" } else { ", reduced: only the Andrew benchmark" };
-    format!("{}{lacks}", bftfs_net::VERSION)
+    format!("{}{lacks}", bftfs_config::VERSION)
 });
 
 /// Benchmarks and conformance suites for bftfs mounts and other file systems

@@ -8,11 +8,12 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use bftfs_config::input::printable;
+use bftfs_config::{ClusterFile, Identity};
 use bftfs_fs::{Call, Credentials, Operation};
+use bftfs_net::ClientHandle;
 use bftfs_net::LinkFailure;
 use bftfs_net::client::Readiness;
-use bftfs_net::input::printable;
-use bftfs_net::{ClientHandle, ClusterFile, Identity};
 use bftfs_proto::client::How;
 use bftfs_proto::types::ReplicaId;
 use rustix::system::uname;

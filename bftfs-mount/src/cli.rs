@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use bftfs_net::dir_option;
-use bftfs_net::input::{parse_bytes, parse_duration};
+use bftfs_config::dir_option;
+use bftfs_config::input::{parse_bytes, parse_duration};
 use bftfs_ops::parse_http;
 use clap::parser::ValueSource;
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, ValueEnum};
@@ -17,7 +17,7 @@ use crate::session::Mode;
 
 /// Mounts a bftfs cluster on a directory.
 #[derive(Parser, Clone, Debug)]
-#[command(name = "bftfs-mount", version = bftfs_net::VERSION)]
+#[command(name = "bftfs-mount", version = bftfs_config::VERSION)]
 #[command(
     after_help = "Unmount with `umount MOUNTPOINT`, `fusermount3 -u MOUNTPOINT` or SIGTERM. \
     The process ends when it has sent all changes.\n\

@@ -35,7 +35,7 @@ pub enum Task {
 
 /// Mounts a bftfs cluster; run by mount(8).
 #[derive(Clone, Parser)]
-#[command(name = NAME, version = bftfs_net::VERSION)]
+#[command(name = NAME, version = bftfs_config::VERSION)]
 struct HelperCli {
     /// The directory with cluster.toml, client.crt and client.key, as `bftfs-certs` made it, or the
     /// cluster file beside the other two. With `bftfs:` before its absolute path, df(1) knows that

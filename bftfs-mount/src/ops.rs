@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bftfs_config::Identity;
 use bftfs_fs::behind::BehindStatus;
+use bftfs_net::ClientHandle;
 use bftfs_net::counters::CounterReport;
-use bftfs_net::{ClientHandle, Identity};
 use bftfs_ops::metrics::Metrics;
 use bftfs_ops::{CommandError, Operated, OperatorCommand};
 use bftfs_proto::client::CacheStats;

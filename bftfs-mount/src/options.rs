@@ -4,8 +4,8 @@ pub(crate) mod labels;
 
 use std::time::Duration;
 
+use bftfs_config::input::parse_duration;
 use bftfs_fs::Touch;
-use bftfs_net::input::parse_duration;
 use bytes::Bytes;
 use fuser::{Config, MountOption, SessionACL};
 use rustix::mount::MountFlags;

@@ -27,8 +27,8 @@ use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::thread;
 use std::time::Duration;
 
+use bftfs_config::text::plain;
 use bftfs_fs::behind::Rescue;
-use bftfs_net::text::plain;
 use parking_lot::Mutex;
 use serde::Serialize;
 use tracing::{error, warn};

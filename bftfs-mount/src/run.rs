@@ -7,10 +7,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, bail};
 use bftfs_client::Replicas;
+use bftfs_config::text::plain;
+use bftfs_config::{ClusterFile, Durability, Identity};
 use bftfs_fs::behind::BehindSettings;
 use bftfs_fs::{Call, Credentials, Errno, FileSystem, Operation, Response};
-use bftfs_net::text::plain;
-use bftfs_net::{AnswerCache, ClientHandle, ClusterFile, Durability, Identity};
+use bftfs_net::{AnswerCache, ClientHandle};
 use bftfs_ops::Desk;
 use bftfs_proto::client;
 use bftfs_proto::config::SESSION_NANOS;

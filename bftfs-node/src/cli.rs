@@ -8,7 +8,7 @@ use std::sync::{Arc, LazyLock};
 
 use anyhow::Context as _;
 use bftfs_certs::{ADMIN, Subject};
-use bftfs_net::dir_option;
+use bftfs_config::dir_option;
 use bftfs_net::log::Lines;
 use bftfs_node_server::RunOptions;
 use bftfs_node_server::startup::{self, Paths};
@@ -46,7 +46,7 @@ const RECOVERS: &str = "Start the replica: it then fetches the state from the ot
 
 static VERSION: LazyLock<String> = LazyLock::new(|| {
     let lacks = if cfg!(feature = "cold") { "" } else { ", reduced: no cold packs" };
-    format!("{}{lacks}", bftfs_net::VERSION)
+    format!("{}{lacks}", bftfs_config::VERSION)
 });
 
 /// One replica of a bftfs cluster.

@@ -24,4 +24,4 @@ mod succession;
 mod unwind;
 mod used_ids;
 
-use bftfs_net::text;
+use bftfs_config::text;

@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use bftfs_net::cluster_file::is_client_name;
-use bftfs_net::identity::{Certificate, load_chain, parse_key};
+use bftfs_config::cluster_file::is_client_name;
+use bftfs_config::identity::{Certificate, load_chain, parse_key};
 use bftfs_proto::auth::{PublicKey, Signer};
 use bftfs_proto::types::{ClientId, ReplicaId};
 use ed25519_dalek::pkcs8::spki::der::pem::LineEnding;

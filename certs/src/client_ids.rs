@@ -6,8 +6,8 @@
 
 use std::path::Path;
 
-use bftfs_net::ClusterFile;
-use bftfs_net::identity::dns_names;
+use bftfs_config::ClusterFile;
+use bftfs_config::identity::dns_names;
 use bftfs_proto::types::ClientId;
 
 use crate::{CertsError, cluster_path, files};

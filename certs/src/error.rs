@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use bftfs_net::cluster_file::ClusterFileError;
-use bftfs_net::identity::IdentityError;
+use bftfs_config::cluster_file::ClusterFileError;
+use bftfs_config::identity::IdentityError;
 use bftfs_proto::config::REPLICAS_MAX;
 use bftfs_proto::level::{LEVEL, LEVEL_MIN};
 use bftfs_proto::types::ReplicaId;

@@ -5,7 +5,7 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 
-use bftfs_net::nofollow;
+use bftfs_config::nofollow;
 
 use crate::CertsError;
 

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use bftfs_net::cluster_file::ClusterFile;
-use bftfs_net::identity::Certificate;
+use bftfs_config::cluster_file::ClusterFile;
+use bftfs_config::identity::Certificate;
 
 use crate::files::{self, PUBLIC};
 use crate::restoring::{GIVE_UP, Restoring};

@@ -14,7 +14,7 @@ mod member_file;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use bftfs_net::cluster_file::{ClusterFile, ReplicaMember};
+use bftfs_config::cluster_file::{ClusterFile, ReplicaMember};
 use bftfs_proto::auth::PublicKey;
 use bftfs_proto::level::joint_id;
 use bftfs_proto::members::Members;

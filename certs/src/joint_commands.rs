@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, ensure};
 use bftfs_certs::cluster_path;
 use bftfs_certs::joint::{self, Founding, fingerprint, is_waiting};
-use bftfs_net::cluster_file::{ClusterFile, Durability};
-use bftfs_net::hosts::{Host, Hosts, Place};
-use bftfs_net::identity::Certificate;
-use bftfs_net::input::{parse_count, parse_days};
+use bftfs_config::cluster_file::{ClusterFile, Durability};
+use bftfs_config::hosts::{Host, Hosts, Place};
+use bftfs_config::identity::Certificate;
+use bftfs_config::input::{parse_count, parse_days};
 use bftfs_proto::Digest;
 use bftfs_proto::level::Feature;
 use bftfs_proto::types::ReplicaId;
@@ -82,7 +82,7 @@ pub(crate) struct Found {
     durability: Durability,
     /// Maximum size of all files, such as 200M or 1T. Each replica's disk needs twice as much and
     /// 1G, because replaced data is removed later
-    #[arg(long, default_value = "1T", value_parser = bftfs_net::input::parse_quota)]
+    #[arg(long, default_value = "1T", value_parser = bftfs_config::input::parse_quota)]
     capacity: u64,
     /// Maximum number of files
     #[arg(long, default_value = "16M", value_parser = parse_count)]
@@ -90,7 +90,7 @@ pub(crate) struct Found {
     /// Maximum size of metadata: names, attributes and other records. They take up to three
     /// times as much of each replica's disk, and with release 0.2.0 of its memory [default:
     /// derived from capacity and inodes, 12G with their defaults; 1G below level 3]
-    #[arg(long, value_parser = bftfs_net::input::parse_quota)]
+    #[arg(long, value_parser = bftfs_config::input::parse_quota)]
     memory: Option<u64>,
     /// The level at which the cluster begins: that of the founders' oldest release, which is 2 for
     /// 0.2.0, 3 for 0.3.0 and 4 for 0.4.0 [default: the newest]

@@ -25,12 +25,12 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use bftfs_features as _;
-use bftfs_net::cluster_file::{
+use bftfs_config::cluster_file::{
     ClientMember, ClusterFile, ReplicaMember, client_entry, is_client_name,
 };
-use bftfs_net::hosts::Hosts;
-use bftfs_net::identity::{Certificate, dns_names, is_signed_by};
+use bftfs_config::hosts::Hosts;
+use bftfs_config::identity::{Certificate, dns_names, is_signed_by};
+use bftfs_features as _;
 use bftfs_proto::Digest;
 use bftfs_proto::auth::{PublicKey, Signer};
 use bftfs_proto::level::{Feature, LEVEL, LEVEL_MIN, cluster_id, first_level};

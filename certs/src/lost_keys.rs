@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use bftfs_net::cluster_file::ClusterFile;
-use bftfs_net::hosts::Place;
+use bftfs_config::cluster_file::ClusterFile;
+use bftfs_config::hosts::Place;
 use bftfs_proto::level::Feature;
 use bftfs_proto::members::Members;
 use bftfs_proto::types::ReplicaId;

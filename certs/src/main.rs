@@ -16,11 +16,11 @@ use bftfs_certs::{
     former_cluster_path, init_with_hosts, leaf_paths, make_client, metadata_bound, new_ca, renew,
     renew_id, renew_id_at_level, replace_key, replace_replica, subjects,
 };
-use bftfs_net::cluster_file::{ClusterFile, Durability};
-use bftfs_net::dir_option;
-use bftfs_net::hosts::{Hosts, Machine, Place};
-use bftfs_net::identity::Certificate;
-use bftfs_net::input::{parse_count, parse_days};
+use bftfs_config::cluster_file::{ClusterFile, Durability};
+use bftfs_config::dir_option;
+use bftfs_config::hosts::{Hosts, Machine, Place};
+use bftfs_config::identity::Certificate;
+use bftfs_config::input::{parse_count, parse_days};
 use bftfs_proto::Digest;
 use bftfs_proto::level::LEVEL;
 use bftfs_proto::types::ReplicaId;
@@ -30,7 +30,7 @@ use signal_hook::flag::register_conditional_default;
 
 /// Creates and shows the certificates of a bftfs cluster.
 #[derive(Parser)]
-#[command(version = bftfs_net::VERSION, after_help = "BFTFS_DIR is the default of every --dir.")]
+#[command(version = bftfs_config::VERSION, after_help = "BFTFS_DIR is the default of every --dir.")]
 struct Cli {
     #[command(subcommand)]
     command: Command,
@@ -77,7 +77,7 @@ enum Command {
         days: u32,
         /// Maximum size of all files, such as 200M or 1T. Each replica's disk needs twice as much
         /// and 1G, because replaced data is removed later
-        #[arg(long, default_value = "1T", value_parser = bftfs_net::input::parse_quota)]
+        #[arg(long, default_value = "1T", value_parser = bftfs_config::input::parse_quota)]
         capacity: u64,
         /// Maximum number of files
         #[arg(long, default_value = "16M", value_parser = parse_count)]
@@ -85,7 +85,7 @@ enum Command {
         /// Maximum size of metadata: names, attributes and other records. They take up to three
         /// times as much of each replica's disk, and with release 0.2.0 of its memory [default:
         /// derived from capacity and inodes, 12G with their defaults; 1G below level 3]
-        #[arg(long, value_parser = bftfs_net::input::parse_quota)]
+        #[arg(long, value_parser = bftfs_config::input::parse_quota)]
         memory: Option<u64>,
         /// The level at which the cluster begins. Programs of a lower one cannot take part
         #[arg(long, default_value_t = LEVEL)]

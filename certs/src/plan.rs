@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-use bftfs_net::cluster_file::Durability;
+use bftfs_config::cluster_file::Durability;
 use bftfs_proto::config::REPLICAS_MAX;
 use bftfs_proto::level::Feature;
 

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use anyhow::{bail, ensure};
 use bftfs_certs::restoring::{self, GIVE_UP, NewKeys, Restoring};
 use bftfs_certs::{cluster_path, joint, lost_keys, renew_id};
-use bftfs_net::ClusterFile;
-use bftfs_net::hosts::{Host, Place};
+use bftfs_config::ClusterFile;
+use bftfs_config::hosts::{Host, Place};
 use clap::Args;
 
 use crate::joint_commands::{COMPARE, Machine};

@@ -5,7 +5,7 @@
 
 use std::path::Path;
 
-use bftfs_net::cluster_file::ClusterFile;
+use bftfs_config::cluster_file::ClusterFile;
 
 use crate::files::{self, PUBLIC, Planned};
 use crate::{CertsError, cluster_path, former_cluster_path};

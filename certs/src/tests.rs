@@ -1,8 +1,8 @@
 use std::net::IpAddr;
 use std::os::unix::fs::PermissionsExt as _;
 
-use bftfs_net::Identity;
-use bftfs_net::identity::{Certificate, IdentityError};
+use bftfs_config::Identity;
+use bftfs_config::identity::{Certificate, IdentityError};
 use bftfs_proto::types::Principal;
 
 use super::*;

@@ -58,7 +58,7 @@ fn the_bound_on_metadata_follows_the_capacity_from_level_3_on() {
     ] {
         let dir = tempfile::tempdir().unwrap();
         done(dir.path(), &Vec::from_iter(options.split(' ')));
-        let file = bftfs_net::ClusterFile::load(&dir.path().join("cluster.toml")).unwrap();
+        let file = bftfs_config::ClusterFile::load(&dir.path().join("cluster.toml")).unwrap();
         assert_eq!(file.memory_bytes, Some(gibibytes << 30), "{options}");
     }
 }
@@ -93,7 +93,7 @@ fn hosts_and_counts_are_read_as_people_write_them() {
     assert!(String::from_utf8_lossy(&named.stderr).contains("is no IP address like 192.0.2.10"));
     let hosts = "192.0.2.1,[::1], 192.0.2.3";
     done(dir.path(), &["init", "--inodes", "1M", "--host", hosts, "2001:db8::4"]);
-    let file = bftfs_net::ClusterFile::load(&dir.path().join("cluster.toml")).unwrap();
+    let file = bftfs_config::ClusterFile::load(&dir.path().join("cluster.toml")).unwrap();
     let hosts: Vec<String> = file.replicas.iter().map(|it| it.address.ip().to_string()).collect();
     assert_eq!(hosts, ["192.0.2.1", "::1", "192.0.2.3", "2001:db8::4"]);
     assert_eq!(file.capacity_inodes, 1 << 20);
@@ -104,7 +104,7 @@ fn host_names_stay_in_every_copy_of_the_cluster_file_until_their_replica_moves()
     let dir = tempfile::tempdir().unwrap();
     let names = |member: &str| {
         let path = dir.path().join(member).join("cluster.toml");
-        bftfs_net::ClusterFile::load(&path).unwrap().hosts().len()
+        bftfs_config::ClusterFile::load(&path).unwrap().hosts().len()
     };
     let shown = done(dir.path(), &["init", "--host", "localhost"]);
     assert!(shown.contains("replica 3 at 127.0.0.1:4803 (localhost), key"), "{shown}");

@@ -7,8 +7,8 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
+use bftfs_config::ClusterFile;
 use bftfs_dev::{Durability, MountGuard, MountMode, MountRequest, find};
-use bftfs_net::ClusterFile;
 use bftfs_proto::members::{Change, Former, Members};
 use bftfs_proto::types::{ReplicaId, Seq};
 use rustix::io::Errno;

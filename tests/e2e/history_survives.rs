@@ -7,8 +7,8 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
 use bftfs_certs::{former_cluster_path, renew_id};
+use bftfs_config::ClusterFile;
 use bftfs_dev::{MountMode, command};
-use bftfs_net::ClusterFile;
 use rustix::io::Errno;
 use serde_json::{Value, json};
 

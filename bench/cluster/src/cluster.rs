@@ -11,7 +11,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use bftfs_net::Durability;
+use bftfs_config::Durability;
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 

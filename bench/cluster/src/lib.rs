@@ -27,7 +27,7 @@ mod status;
 pub mod testbed;
 mod versions;
 
-pub use bftfs_net::Durability;
+pub use bftfs_config::Durability;
 pub use binaries::{command, find};
 pub use cluster::{DevCluster, Lie, ReplicaReport, UpOptions};
 pub use garage::{BucketFault, Garage, Proxy, write_private};

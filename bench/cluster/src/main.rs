@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 /// A development cluster on this machine
 #[derive(Debug, Parser)]
-#[command(name = "bftfs-dev", version = bftfs_net::VERSION)]
+#[command(name = "bftfs-dev", version = bftfs_config::VERSION)]
 struct Cli {
     /// The cluster's directory [default: run/dev, or what BFTFS_DEV_DIR says]
     #[arg(long, global = true, value_name = "DIR")]

@@ -9,8 +9,8 @@ mod seed;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use bftfs_config::input::parse_duration;
 use bftfs_dev::{Durability, Garage, MountMode};
-use bftfs_net::input::parse_duration;
 use clap::{Args, ValueEnum};
 use rustix::process::Signal;
 use serde::Serialize;

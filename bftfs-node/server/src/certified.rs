@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use bftfs_net::ClusterFile;
+use bftfs_config::ClusterFile;
 use bftfs_proto::Digest;
 use bftfs_proto::config::{CHAIN_STEPS_MAX, Cluster};
 use bftfs_proto::members::FORMER_KEYS_MAX;

@@ -7,11 +7,12 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
+use bftfs_config::Identity;
+use bftfs_config::identity::days_left;
 use bftfs_fs::policy::{Lapse, PolicyOutput, ReplicaPolicy, TICK_NANOS};
 use bftfs_fs::{AwaitedFiles, FileSystem, registry, removed_files, replicas_below};
 use bftfs_host::{HostStore as _, ReplicaHost};
-use bftfs_net::identity::days_left;
-use bftfs_net::{Clock, Event, Events, Identity, Links, Standing};
+use bftfs_net::{Clock, Event, Events, Links, Standing};
 use bftfs_ops::{OperatorCommand, notify_ready};
 use bftfs_proto::Digest;
 use bftfs_proto::engine::{Input, Release, To};

@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use bftfs_config::input::parse_bytes;
 use bftfs_net::Links;
-use bftfs_net::cluster_file::parse_bytes;
 use bftfs_ops::{parse_http, while_starting};
 use bftfs_proto::types::ReplicaId;
 use clap::Args;

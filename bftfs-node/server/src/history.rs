@@ -4,8 +4,8 @@ use std::ffi::OsStr;
 use std::fmt;
 use std::os::unix::ffi::OsStrExt as _;
 
+use bftfs_config::text::plain;
 use bftfs_fs::history::{FOR_EVER, History, RetainedDirectory, Schedule};
-use bftfs_net::text::plain;
 use bftfs_proto::types::Wall;
 use serde::{Deserialize, Serialize};
 

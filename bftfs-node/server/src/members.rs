@@ -4,10 +4,11 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use anyhow::{bail, ensure};
+use bftfs_config::cluster_file::ReplicaMember;
+use bftfs_config::{ClusterFile, Identity};
 use bftfs_fs::FileSystem;
 use bftfs_host::{Departure, ReplicaHost};
-use bftfs_net::cluster_file::ReplicaMember;
-use bftfs_net::{ClusterFile, Identity, Links};
+use bftfs_net::Links;
 use bftfs_proto::members::{Changed, Members};
 use bftfs_proto::replica::Replica;
 use bftfs_proto::service::Service as _;

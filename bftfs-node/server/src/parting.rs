@@ -6,7 +6,7 @@
 use std::fs;
 use std::path::Path;
 
-use bftfs_net::{ClusterFile, Identity};
+use bftfs_config::{ClusterFile, Identity};
 use bftfs_store::system;
 use tracing::warn;
 

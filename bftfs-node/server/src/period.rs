@@ -4,9 +4,9 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::{Duration, UNIX_EPOCH};
 
+use bftfs_config::input::{BadTime, PERIOD_YEAR_DAYS, TimeKind};
 use bftfs_fs::Time;
 use bftfs_fs::history::FOR_EVER;
-use bftfs_net::input::{BadTime, PERIOD_YEAR_DAYS, TimeKind};
 use humantime::format_rfc3339_seconds;
 
 const DAY_SECS: u64 = 24 * 3600;

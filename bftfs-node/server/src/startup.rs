@@ -5,9 +5,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{anyhow, bail, ensure};
+use bftfs_config::{ClusterFile, Identity};
 use bftfs_fs::FileSystem;
 use bftfs_host::{HostSetup, RecoveryError, ReplicaHost};
-use bftfs_net::{Clock, ClusterFile, Identity};
+use bftfs_net::Clock;
 use bftfs_proto::Digest;
 use bftfs_proto::replica::{Replica, Setup};
 use bftfs_proto::types::{ReplicaId, Seq};
@@ -220,8 +221,8 @@ impl Member {
         identity.require_replica(&file, me)?;
         let owner = Owner { cluster: file.id, replica: me.0 };
         let options = DataOptions::new(match file.durability {
-            bftfs_net::Durability::Sync => SyncPolicy::Always,
-            bftfs_net::Durability::Replicated => SyncPolicy::AtStop,
+            bftfs_config::Durability::Sync => SyncPolicy::Always,
+            bftfs_config::Durability::Replicated => SyncPolicy::AtStop,
         });
         Ok(Self { file, identity, owner, options })
     }

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
-use bftfs_net::cluster_file::parse_bytes;
+use bftfs_config::input::parse_bytes;
 use bftfs_store::{
     COLD_FORMAT, DataOptions, ENCRYPTING_FORMAT, Owner, data, remember_settings, system,
 };

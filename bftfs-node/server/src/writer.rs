@@ -8,7 +8,8 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, SyncSender, channel, s
 use std::thread::{Builder, JoinHandle, sleep};
 use std::time::Duration;
 
-use bftfs_net::{Durability, Links};
+use bftfs_config::Durability;
+use bftfs_net::Links;
 use bftfs_proto::config::FETCH_BLOCKS_MAX;
 use bftfs_proto::engine::{Record, To};
 use bftfs_proto::message::Message;

@@ -18,7 +18,7 @@ use std::io::{self, BufReader, BufWriter, Read, Write};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use bftfs_net::nofollow;
+use bftfs_config::nofollow;
 use bftfs_state::{Block, Digest, MAX_VALUE, is_block, lost_mark};
 use tracing::warn;
 

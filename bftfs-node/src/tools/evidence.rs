@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context as _, bail, ensure};
-use bftfs_net::ClusterFile;
+use bftfs_config::ClusterFile;
 use bftfs_node_server::evidence::{DIRECTORY, MAGIC, Proof, Sightings, offence, proofs, read_seen};
 use bftfs_proto::codec;
 use bftfs_proto::config::{Cluster, MESSAGE_BYTES_MAX};

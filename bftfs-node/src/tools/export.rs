@@ -9,9 +9,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context as _, bail, ensure};
+use bftfs_config::ClusterFile;
 use bftfs_fs::FileSystem;
 use bftfs_host::HostedService as _;
-use bftfs_net::ClusterFile;
 use bftfs_node_server::level::known_level;
 use bftfs_node_server::startup;
 use bftfs_proto::auth::Signer;

@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context as _, bail};
+use bftfs_config::ClusterFile;
 use bftfs_fs::statistics;
-use bftfs_net::ClusterFile;
 use bftfs_node_server::level::known_level;
 use bftfs_node_server::site::site;
 use bftfs_proto::engine::Record;

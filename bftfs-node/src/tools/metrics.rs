@@ -14,7 +14,7 @@ pub(super) fn write(path: &Path, job: &str, labels: &str, seconds: Option<u64>) 
     let (old, own) = (fs::read_to_string(path).unwrap_or_default(), format!("{name}{labels} "));
     let seconds =
         seconds.or_else(|| old.lines().find_map(|it| it.strip_prefix(&own)?.parse().ok()));
-    let mut file = bftfs_net::nofollow::create(&new, 0o644)?;
+    let mut file = bftfs_config::nofollow::create(&new, 0o644)?;
     writeln!(file, "# HELP {name} The time of the last {job}\n# TYPE {name} gauge")?;
     let mut others = old.lines().filter(|it| it.starts_with(&name) && !it.starts_with(&own));
     others.try_for_each(|line| writeln!(file, "{line}"))?;

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use anyhow::{Result, anyhow, ensure};
 use bftfs_certs::restoring::{self, GIVE_UP, NewKeys, Restoring};
-use bftfs_net::ClusterFile;
+use bftfs_config::ClusterFile;
 use bftfs_node_server::startup::{Member, Paths};
 use bftfs_proto::types::ReplicaId;
 use tracing::warn;

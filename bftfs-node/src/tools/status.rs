@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use bftfs_config::input::printable;
 use bftfs_fs::{Capacity, DiskSpace};
-use bftfs_net::input::printable;
 use bftfs_node_server::history::HistoryReport;
 use bftfs_node_server::ops::{Caught, Verdict, view_name};
 use bftfs_node_server::reservations::ReservationReport;

@@ -3,8 +3,8 @@
 use std::io;
 use std::sync::Arc;
 
+use bftfs_config::ClusterFile;
 use bftfs_fs::{RegisteredClient, registry};
-use bftfs_net::ClusterFile;
 use bftfs_node_server::startup::service;
 use bftfs_proto::Tree;
 use bftfs_proto::message::StateRoot;

@@ -11,7 +11,7 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
-use bftfs_net::input::read_text;
+use bftfs_config::input::read_text;
 use bftfs_store::Owner;
 use rustix::fs::{Mode, OFlags, fchmod, open};
 use tracing::warn;

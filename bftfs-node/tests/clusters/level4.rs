@@ -6,10 +6,10 @@ use std::process::Command;
 use std::time::{Duration, UNIX_EPOCH};
 
 use bftfs_certs::renew_id;
+use bftfs_config::ClusterFile;
 use bftfs_fs::approvals::Ending;
 use bftfs_fs::history::{AuthorRun, HistoryChange, HistoryQuestion, RETENTION_XATTR};
 use bftfs_fs::{AdminLogEntry, Operation, Response};
-use bftfs_net::ClusterFile;
 use bftfs_proto::Digest;
 use serde_json::{Value, json};
 

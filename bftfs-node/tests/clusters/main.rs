@@ -15,9 +15,10 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use bftfs_certs::{Subject, cluster_path, former_cluster_path, joint, leaf_paths, renew_id};
+use bftfs_config::ClusterFile;
 use bftfs_dev::{free_ports, wait_until};
 use bftfs_fs::{Call, Credentials, FileSystem, LEVEL, Operation, Response, decode_outcome};
-use bftfs_net::{ClientHandle, ClusterFile};
+use bftfs_net::ClientHandle;
 use bftfs_node_server::startup::{Node, Paths};
 use bftfs_ops::{OperatorCommand, ask};
 use bftfs_proto::client::How;

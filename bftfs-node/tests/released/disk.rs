@@ -11,8 +11,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use bftfs_certs::{ClusterPlan, Subject, cluster_path, init, leaf_paths};
+use bftfs_config::ClusterFile;
 use bftfs_dev::wait_until;
-use bftfs_net::ClusterFile;
 use bftfs_node::tools::export::export;
 use bftfs_node::tools::format;
 use bftfs_node::tools::inspect::{inspect, verify};

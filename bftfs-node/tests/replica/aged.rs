@@ -5,8 +5,8 @@ use std::fs;
 use std::time::SystemTime;
 
 use bftfs_certs::renew_id;
+use bftfs_config::{ClusterFile, Identity};
 use bftfs_fs::{FileSystem, Lock, LockKind, RegisteredClient, Response, Rule};
-use bftfs_net::{ClusterFile, Identity};
 use bftfs_proto::auth::Signer;
 use bftfs_proto::engine::Record;
 use bftfs_proto::message::{Checkpoint, StateRoot, Succession};

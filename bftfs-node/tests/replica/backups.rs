@@ -4,9 +4,9 @@ use std::fs;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bftfs_certs::{former_cluster_path, renew_id};
+use bftfs_config::ClusterFile;
 use bftfs_dev::write_private;
 use bftfs_fs::{RegisteredClient, Response, Rule};
-use bftfs_net::ClusterFile;
 use bftfs_proto::types::ClientId;
 
 use super::commands::{node, said};

@@ -134,7 +134,7 @@ fn a_key_under_a_wrong_number_makes_nobody_faulty() {
     let mut cluster = Cluster::format(4, None, LEVEL);
     // Replica 0 has the keys of replicas 2 and 3 the wrong way round.
     let (path, own) = (cluster_path(cluster.dir.path()), cluster.dir.path().join("own.toml"));
-    let mut file = bftfs_net::ClusterFile::load(&path).unwrap();
+    let mut file = bftfs_config::ClusterFile::load(&path).unwrap();
     file.replicas.swap(2, 3);
     fs::write(&own, file.to_toml()).unwrap();
     cluster.start_with(0, &own);

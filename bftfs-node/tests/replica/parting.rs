@@ -1,6 +1,6 @@
 //! A replica that was removed is the only one with the proof that its epoch has ended.
 
-use bftfs_net::ClusterFile;
+use bftfs_config::ClusterFile;
 
 use super::*;
 

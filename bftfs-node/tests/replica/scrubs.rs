@@ -1,6 +1,7 @@
 //! Who can have a replica scrub its store over the network.
 
-use bftfs_net::{ClusterFile, Event, Identity, Links};
+use bftfs_config::{ClusterFile, Identity};
+use bftfs_net::{Event, Links};
 use bftfs_proto::engine::To;
 use bftfs_proto::message::Message;
 use tokio::time::timeout;

@@ -2,8 +2,8 @@
 
 use std::fs;
 
-use bftfs_net::ClusterFile;
-use bftfs_net::input::{TimeKind, parse_bytes, parse_days};
+use bftfs_config::ClusterFile;
+use bftfs_config::input::{TimeKind, parse_bytes, parse_days};
 use bftfs_node_server::bucket::ColdSettings;
 
 use super::commands::{node, said};

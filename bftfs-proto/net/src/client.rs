@@ -8,6 +8,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use bftfs_config::cluster_file::{ClusterFile, ClusterFileError};
+use bftfs_config::identity::{Identity, IdentityError};
 use bftfs_proto::Digest;
 use bftfs_proto::caching::{CacheView, Caching};
 use bftfs_proto::client::{
@@ -22,10 +24,8 @@ use tokio::sync::{mpsc, oneshot};
 use tracing::{info, warn};
 
 use crate::clock::{Clock, nanos};
-use crate::cluster_file::{ClusterFile, ClusterFileError};
 use crate::counters::CounterReport;
 use crate::failure::{LinkError, LinkFailure};
-use crate::identity::{Identity, IdentityError};
 use crate::links::{Event, Events, Links, LinksError};
 
 /// Inputs that are handled before outputs are sent, so that messages are sent in batches.

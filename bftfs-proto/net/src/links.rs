@@ -31,6 +31,8 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use bftfs_config::cluster_file::ClusterFile;
+use bftfs_config::identity::{Certificate, Identity, IdentityError};
 use bftfs_proto::Digest;
 use bftfs_proto::auth::PublicKey;
 use bftfs_proto::config::REPLICAS_MAX;
@@ -42,16 +44,13 @@ use bftfs_proto::types::{ClientId, Principal, ReplicaId};
 use tokio::task::AbortHandle;
 use tracing::warn;
 
-use crate::cluster_file::ClusterFile;
 use crate::counters::{CounterReport, Counters, kind};
 use crate::failure::{LinkError, LinkFailure};
 use crate::frame::{Encoded, prime_allocator};
-use crate::identity::{Certificate, Identity, IdentityError};
 use crate::members::{Members, Standing};
 use crate::presented;
 use crate::tls::{TlsError, Trust};
 use crate::version::Protocols;
-
 use compressing::Compressing;
 use connection::{Connection, Queued};
 use endpoint::Endpoints;

@@ -5,6 +5,9 @@ use std::net::SocketAddr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
+use bftfs_config::cluster_file::{ClusterFile, ClusterFileError};
+use bftfs_config::identity::{Certificate, public_key};
+use bftfs_config::reread::Reread;
 use bftfs_proto::auth::PublicKey;
 use bftfs_proto::config::{CHAIN_STEPS_MAX, MESSAGE_STEPS_MAX};
 use bftfs_proto::members::Members as Replicas;
@@ -13,10 +16,6 @@ use bftfs_proto::types::{ClientId, Principal, ReplicaId};
 use rustls::pki_types::CertificateDer;
 use tokio::sync::watch;
 use tracing::{info, warn};
-
-use crate::cluster_file::{ClusterFile, ClusterFileError};
-use crate::identity::{Certificate, public_key};
-use crate::reread::Reread;
 
 /// The cluster file is read again at most this often, regardless of how many unknown peers connect.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(1);

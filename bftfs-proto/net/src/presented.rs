@@ -5,6 +5,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use bftfs_config::identity::{Certificate, Identity, RENEWAL_DAYS, days_left};
+use bftfs_config::reread::Reread;
 use rustls::client::ResolvesClientCert;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::CertificateDer;
@@ -12,9 +14,6 @@ use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls::{Error, SignatureScheme};
 use tracing::{error, info, warn};
-
-use crate::identity::{Certificate, Identity, RENEWAL_DAYS, days_left};
-use crate::reread::Reread;
 
 /// Resolves the certificate for each handshake.
 #[derive(Debug)]

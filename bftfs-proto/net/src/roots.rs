@@ -7,16 +7,15 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use bftfs_config::cluster_file::ClusterFile;
+use bftfs_config::identity::{Certificate, IdentityError, load_chain};
+use bftfs_config::reread::Reread;
 use rustls::client::WebPkiServerVerifier;
 use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms};
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::{CertificateError, Error, RootCertStore};
-
-use crate::cluster_file::ClusterFile;
-use crate::identity::{Certificate, IdentityError, load_chain};
-use crate::reread::Reread;
 
 /// Why TLS cannot be set up.
 #[derive(Debug, thiserror::Error)]

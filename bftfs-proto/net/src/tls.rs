@@ -4,6 +4,8 @@
 use std::fmt;
 use std::sync::Arc;
 
+use bftfs_config::cluster_file::ClusterFile;
+use bftfs_config::identity::{Identity, replica_named};
 use bftfs_proto::types::{ClientId, Principal, ReplicaId};
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use rustls::client::Resumption;
@@ -16,9 +18,7 @@ use rustls::{
     ServerConfig, SignatureScheme,
 };
 
-use crate::cluster_file::ClusterFile;
 use crate::counters::Counters;
-use crate::identity::{Identity, replica_named};
 use crate::members::{Members, Unknown};
 use crate::presented::Presented;
 use crate::roots::Roots;

@@ -1,19 +1,14 @@
-//! Versions: that of the programs, and those of the wire protocol, which ALPN negotiates. It also
-//! compares the cluster and, between replicas, their settings.
+//! The versions of the wire protocol, which ALPN negotiates. It also compares the cluster and,
+//! between replicas, their settings.
 
+use bftfs_config::cluster_file::ClusterFile;
 use bftfs_proto::level::Feature;
 use bftfs_proto::message::{Data, Message};
 use bftfs_proto::types::Principal;
 use bftfs_proto::{Digest, codec};
 use quinn::crypto::rustls::HandshakeData;
 
-use crate::cluster_file::ClusterFile;
 use crate::failure::LinkError;
-
-/// What `--version` prints after the name of a program: the release, and the newest formats and
-/// level that it knows.
-pub const VERSION: &str =
-    concat!(env!("CARGO_PKG_VERSION"), " (disk 6, archive 2, wire bftfs/8, level 5)");
 
 /// The wire versions that this program speaks, the newest first. None is ever taken out: a peer
 /// that shares none of them would be taken for one of [`FIRST`].
@@ -140,6 +135,7 @@ fn with_settings(version: &str, file: &ClusterFile) -> Vec<(String, Option<LinkE
 
 #[cfg(test)]
 mod tests {
+    use bftfs_config::VERSION;
     use bftfs_proto::level::LEVEL;
 
     use super::*;

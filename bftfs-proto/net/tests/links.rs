@@ -22,7 +22,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bftfs_certs::{Authority, Period, Subject, add_client, make_client, renew};
-use bftfs_net::identity::{Certificate, public_key};
+use bftfs_config::identity::{Certificate, public_key};
 use bftfs_net::links::LinksError;
 use bftfs_net::{ClientHandle, Event, Standing};
 use bftfs_proto::Digest;

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use bftfs_net::cluster_file::{ClientMember, ClusterFile, Durability, ReplicaMember};
-use bftfs_net::hosts::{Hosts, Place};
+use bftfs_config::cluster_file::{ClientMember, ClusterFile, Durability, ReplicaMember};
+use bftfs_config::hosts::{Hosts, Place};
 use bftfs_proto::Digest;
 use bftfs_proto::config::REPLICAS_MAX;
 use bftfs_proto::level::{Feature, LEVEL, joint_id_at_level};

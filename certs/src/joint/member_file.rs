@@ -7,9 +7,9 @@ use std::fs::File;
 use std::net::SocketAddr;
 use std::path::Path;
 
-use bftfs_net::cluster_file::is_client_name;
-use bftfs_net::hosts::Host;
-use bftfs_net::input::read_text;
+use bftfs_config::cluster_file::is_client_name;
+use bftfs_config::hosts::Host;
+use bftfs_config::input::read_text;
 use bftfs_proto::auth::PublicKey;
 use ed25519_dalek::{Signature, VerifyingKey};
 use hex::FromHex;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use bftfs_net::{ClusterFile, Identity};
+use bftfs_config::{ClusterFile, Identity};
 use bftfs_proto::level::LEVEL;
 use bftfs_proto::types::{ClientId, ReplicaId};
 use tempfile::TempDir;

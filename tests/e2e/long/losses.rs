@@ -9,8 +9,8 @@ use std::thread;
 
 use anyhow::{Context as _, Result, ensure};
 use bftfs_certs::{former_cluster_path, renew_id};
+use bftfs_config::ClusterFile;
 use bftfs_dev::{BucketFault, Garage, MountMode, MountRequest, Proxy, command, wait_until};
-use bftfs_net::ClusterFile;
 use bftfs_proto::config::CHECKPOINT_INTERVAL_SEQS;
 use rustix::io::Errno;
 use serde_json::Value;

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
+use bftfs_config::cluster_file::{ClientMember, ClusterFile, Durability, ReplicaMember};
 use bftfs_fuzz::cast::{client_signer, id, replica_signer};
-use bftfs_net::cluster_file::{ClientMember, ClusterFile, Durability, ReplicaMember};
 use bftfs_proto::auth::Signature;
 use bftfs_proto::codec;
 use bftfs_proto::engine::Record;

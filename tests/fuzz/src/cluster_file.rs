@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use bftfs_net::ClusterFile;
+use bftfs_config::ClusterFile;
 
 /// Parses any text. An accepted file keeps the rules and survives being written and read again.
 pub fn run(data: &[u8]) {

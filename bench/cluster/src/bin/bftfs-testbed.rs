@@ -8,16 +8,16 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use bftfs_config::input::TimeKind;
 use bftfs_dev::testbed::{Isolation, Link, Testbed, parse_rate, run_switch};
 use bftfs_dev::{interrupt, say};
-use bftfs_net::input::TimeKind;
 use clap::{Args, Parser, Subcommand};
 use comfy_table::{Table, presets};
 
 /// A cluster on hosts of its own, all on this machine: four replicas and the machines of two users,
 /// alice and bob, connected by links whose delay and rate you choose and which you can cut
 #[derive(Debug, Parser)]
-#[command(name = "bftfs-testbed", version = bftfs_net::VERSION)]
+#[command(name = "bftfs-testbed", version = bftfs_config::VERSION)]
 struct Cli {
     /// The testbed's directory [default: run/testbed, or what BFTFS_TESTBED_DIR says]
     #[arg(long, global = true, value_name = "DIR")]

@@ -17,7 +17,7 @@ impl FromStr for Bytes {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        bftfs_net::cluster_file::parse_bytes(text).map(Self)
+        bftfs_config::input::parse_bytes(text).map(Self)
     }
 }
 

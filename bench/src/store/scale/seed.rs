@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Result, anyhow};
+use bftfs_config::ClusterFile;
 use bftfs_fs::{Call, Credentials, FileSystem, LEVEL, Operation, Response, decode_outcome};
-use bftfs_net::ClusterFile;
 use bftfs_proto::message::StateRoot;
 use bftfs_proto::service::{Context, Service as _};
 use bftfs_proto::types::{Seq, SessionId, Wall};

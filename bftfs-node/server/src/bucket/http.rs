@@ -9,7 +9,7 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use bftfs_net::input::read_text;
+use bftfs_config::input::read_text;
 use http_body_util::BodyExt as _;
 use object_store::ClientOptions;
 use object_store::client::{

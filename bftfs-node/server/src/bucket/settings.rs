@@ -8,7 +8,7 @@ use std::path::{self, Component, Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
-use bftfs_net::input::{TimeKind, parse_bytes, read_text};
+use bftfs_config::input::{TimeKind, parse_bytes, read_text};
 use reqwest::Url;
 use rustix::process::geteuid;
 use toml::{Table, Value};

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use anyhow::Context as _;
+use bftfs_config::ClusterFile;
+use bftfs_config::input::printable;
 use bftfs_fs::registry;
-use bftfs_net::ClusterFile;
-use bftfs_net::input::printable;
 use bftfs_proto::types::{ClientId, ReplicaId};
 use bftfs_state::Tree;
 

@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
+use bftfs_config::input::printable;
 use bftfs_fs::history::{history, holds_taken, reservations};
 use bftfs_fs::policy::DiskReport;
 use bftfs_fs::{Capacity, DiskSpace, agreed_capacity, approvals, registry, reported_disk};
 use bftfs_host::CheckpointRequests;
 use bftfs_net::counters::CounterReport;
-use bftfs_net::input::printable;
 use bftfs_net::{LinkFailure, Links};
 use bftfs_proto::config::{CHECKPOINT_INTERVAL_SEQS, quorum};
 use bftfs_proto::replica::ReplicaStatus;

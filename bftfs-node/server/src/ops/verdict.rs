@@ -1,10 +1,10 @@
 //! An operator's first questions: how many more faults can the cluster take, and what is to be
 //! done? The command `status`, the page and the metrics all show this one answer.
 
+use bftfs_config::identity::RENEWAL_DAYS;
+use bftfs_config::input::printable;
 use bftfs_fs::DiskSpace;
 use bftfs_fs::history::HOLDS_MAX;
-use bftfs_net::identity::RENEWAL_DAYS;
-use bftfs_net::input::printable;
 use bftfs_proto::config::quorum;
 use bftfs_proto::replica::SlowPrimary;
 use bftfs_proto::types::Principal;

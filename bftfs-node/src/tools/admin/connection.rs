@@ -14,8 +14,9 @@ use std::time::Duration;
 
 use anyhow::{bail, ensure};
 use bftfs_client::{Connection, undelegated};
+use bftfs_config::{ClusterFile, Identity};
 use bftfs_fs::{Call, Capacity, Credentials, Errno, Operation, Outcome, Response};
-use bftfs_net::{ClientHandle, ClusterFile, Identity};
+use bftfs_net::ClientHandle;
 use bftfs_proto::client::Failure;
 use bftfs_proto::types::ClientId;
 

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use bftfs_net::ClusterFile;
+use bftfs_config::ClusterFile;
 use bftfs_node_server::startup::Paths;
 use bftfs_proto::types::ReplicaId;
 use clap::{Args, Subcommand};
@@ -56,7 +56,7 @@ pub(crate) struct Backup {
     socket: Option<PathBuf>,
     /// How long to wait for a quorum to sign a checkpoint
     #[arg(long, value_name = "TIME", default_value = "2min")]
-    #[arg(value_parser = bftfs_net::input::parse_duration)]
+    #[arg(value_parser = bftfs_config::input::parse_duration)]
     patience: Duration,
     /// Read all blocks that are there already, and copy damaged ones again [default: a share of
     /// them, so that each is read once a month]

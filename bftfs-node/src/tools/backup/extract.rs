@@ -14,7 +14,7 @@ mod write;
 use std::path::Path;
 
 use anyhow::{Context as _, ensure};
-use bftfs_net::ClusterFile;
+use bftfs_config::ClusterFile;
 use bftfs_node_server::certified::{Certified, Signers};
 
 use super::directory::Directory;

@@ -9,7 +9,7 @@ mod sweep;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, anyhow, bail, ensure};
-use bftfs_net::input::TimeKind;
+use bftfs_config::input::TimeKind;
 use serde::Serialize;
 
 use self::dates::{Candidate, dated_ahead, keep_both_histories};

@@ -3,8 +3,8 @@
 use std::fmt;
 use std::time::{Duration, SystemTime};
 
+use bftfs_config::ClusterFile;
 use bftfs_fs::{RegisteredClient, Rule, approvals, registry};
-use bftfs_net::ClusterFile;
 use bftfs_node_server::certified::Certified;
 use bftfs_proto::{Digest, Tree};
 use serde::Serialize;

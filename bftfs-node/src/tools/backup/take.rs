@@ -7,8 +7,8 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
+use bftfs_config::ClusterFile;
 use bftfs_host::CheckpointRequests;
-use bftfs_net::ClusterFile;
 use bftfs_node_server::block_socket::Held;
 use bftfs_node_server::certified::Certified;
 use bftfs_ops::{OperatorCommand, ask};

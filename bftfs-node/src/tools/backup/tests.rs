@@ -19,8 +19,8 @@ use std::thread;
 use std::time::Duration;
 
 use bftfs_certs::{ClusterPlan, Subject, cluster_path, init, leaf_paths, renew_id};
+use bftfs_config::ClusterFile;
 use bftfs_fs::{Call, Credentials, FileSystem, Ino, Operation, ROOT, XattrMode, decode_outcome};
-use bftfs_net::ClusterFile;
 use bftfs_node_server::certified::Certified;
 use bftfs_node_server::site::site;
 use bftfs_node_server::startup::Paths;

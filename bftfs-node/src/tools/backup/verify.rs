@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use bftfs_net::ClusterFile;
+use bftfs_config::ClusterFile;
 use bftfs_node_server::certified::Signers;
 use bftfs_node_server::level::is_later_level;
 use bftfs_state::Digest;

@@ -5,7 +5,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::process::{self, ExitCode};
 
-use bftfs_net::input::printable;
+use bftfs_config::input::printable;
 use bftfs_node_server::ops::{Health, Verdict};
 use bftfs_ops::AskError;
 

@@ -7,12 +7,12 @@ use std::process::Command;
 use std::time::{Duration, UNIX_EPOCH};
 
 use bftfs_certs::{ClusterPlan, cluster_path, init};
+use bftfs_config::ClusterFile;
 use bftfs_fs::history::HistoryChange;
 use bftfs_fs::{
     Call, Credentials, FileSystem, FileType, Ino, LEVEL, Operation, Response, SetAttributes,
     XattrMode, decode_outcome,
 };
-use bftfs_net::ClusterFile;
 use bftfs_proto::auth::Signer;
 use bftfs_proto::message::{Checkpoint, StateRoot, Succession};
 use bftfs_proto::service::{Context, Service as _};

@@ -69,7 +69,7 @@ impl<B: Backend> Shared<B> {
                     "lost {changes} changes in the directory \"{}\": the replicas did not \
                      confirm them in time, refused them, or gave the directory to others. Programs \
                      get EIO only if they have its files open, or sync them",
-                    bftfs_net::text::shown(&name)
+                    bftfs_config::text::shown(&name)
                 ),
             }
         }

@@ -6,6 +6,7 @@ use std::net::{IpAddr, Ipv6Addr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use bftfs_config::identity::replica_named;
 use bftfs_proto::types::Principal;
 use quinn::Incoming;
 use rustls::pki_types::CertificateDer;
@@ -16,7 +17,6 @@ use super::closed::explain;
 use super::connection::{self, Connection};
 use super::{Code, Event, Shared, strangers};
 use crate::failure::LinkError;
-use crate::identity::replica_named;
 use crate::members::Unknown;
 use crate::version::{SHOWING, chosen_name};
 

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use bftfs_config::identity::{Certificate, public_key};
 use bftfs_proto::auth::{MacKey, PublicKey, Reject};
 use bftfs_proto::config::BULK_BYTES;
 use bftfs_proto::frame::{Verified, open_shared};
@@ -26,7 +27,6 @@ use super::precedence::Precedence;
 use super::{Code, Event, Shared, silence};
 use crate::counters::kind;
 use crate::frame::{Decoder, Encoded, Parcel, pack};
-use crate::identity::{Certificate, public_key};
 use crate::members::Members;
 use crate::version;
 

@@ -8,6 +8,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
+use bftfs_config::identity::{Certificate, RENEWAL_DAYS, Validity};
+use bftfs_config::reread::Reread;
 use bftfs_proto::message::Message;
 use bftfs_proto::types::{Principal, ReplicaId};
 use quinn::ConnectionError;
@@ -19,8 +21,6 @@ use super::route::Route;
 use super::{Code, Event, Shared, silence, strangers};
 use crate::clock::nanos;
 use crate::failure::{LinkError, LinkFailure};
-use crate::identity::{Certificate, RENEWAL_DAYS, Validity};
-use crate::reread::Reread;
 
 /// The pause after the first failure; it doubles up to [`PAUSE_MAX`].
 const PAUSE: Duration = Duration::from_millis(50);

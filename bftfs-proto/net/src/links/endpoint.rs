@@ -6,6 +6,9 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use bftfs_config::cluster_file::ClusterFile;
+use bftfs_config::hosts::Hosts;
+use bftfs_config::identity::Identity;
 use bftfs_proto::types::{Principal, ReplicaId};
 use quinn::{EndpointConfig, MtuDiscoveryConfig, TransportConfig, VarInt};
 use rustix::net::sockopt;
@@ -16,10 +19,7 @@ use super::closed::{explain, unsent};
 use super::ports::Port;
 use super::socket::{Notes, Socket};
 use super::{Code, LinksError};
-use crate::cluster_file::ClusterFile;
 use crate::failure::LinkError;
-use crate::hosts::Hosts;
-use crate::identity::Identity;
 use crate::tls::{Trust, replica_name};
 
 /// Interval of keep-alive packets on an idle connection.

@@ -6,7 +6,7 @@ use std::mem;
 use std::net::{IpAddr, SocketAddr};
 use std::thread::{self, JoinHandle};
 
-use crate::hosts::Host;
+use bftfs_config::hosts::Host;
 
 #[derive(Debug, Default)]
 pub(super) struct Route {

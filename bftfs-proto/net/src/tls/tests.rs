@@ -28,7 +28,7 @@ fn founded(all: &Path) -> ClusterFile {
 fn redate(all: &Path, kind: &str, year: i32) -> (CertificateDer<'static>, Identity) {
     let [certificate, key] = ["crt", "key"].map(|end| all.join(format!("0/{kind}.{end}")));
     let pair = rcgen::KeyPair::from_pem(&fs::read_to_string(&key).unwrap()).unwrap();
-    let names = crate::identity::dns_names(&certificate).unwrap();
+    let names = bftfs_config::identity::dns_names(&certificate).unwrap();
     let mut params = rcgen::CertificateParams::new(names).unwrap();
     params.not_before = rcgen::date_time_ymd(year, 1, 1);
     params.not_after = rcgen::date_time_ymd(year, 12, 31);
@@ -64,7 +64,7 @@ fn released_peers_accept_what_is_presented_whatever_the_file_and_their_clocks_sa
         bftfs_certs::joint::renew(&all.path().join("0"), 1).unwrap();
         let shown = rustls::client::ResolvesClientCert::resolve(&*presented.unwrap(), &[], &[]);
         let leaf = &shown.unwrap().cert[0];
-        assert_eq!(crate::identity::public_key(leaf), Some(file.replicas[0].key));
+        assert_eq!(bftfs_config::identity::public_key(leaf), Some(file.replicas[0].key));
         for years in [0, 30, 57, 65, 500] {
             let now = UnixTime::since_unix_epoch(Duration::from_secs(years * 366 * 86_400));
             assert_eq!(released_accept(leaf, now), [true; 2], "{years} years after 1970");

@@ -3,8 +3,9 @@
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use bftfs_certs::Subject;
-use bftfs_net::hosts::Hosts;
-use bftfs_net::{ClusterFile, Links};
+use bftfs_config::ClusterFile;
+use bftfs_config::hosts::Hosts;
+use bftfs_net::Links;
 use bftfs_proto::engine::To;
 use bftfs_proto::members::{Change, Former, Members};
 use bftfs_proto::types::{Principal, ReplicaId, Seq};

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use bftfs_certs::{Subject, cluster_path};
-use bftfs_net::{ClusterFile, Identity};
+use bftfs_config::{ClusterFile, Identity};
 
 use crate::support::{Dir, files};
 

@@ -6,8 +6,9 @@ use std::path::{Path, PathBuf};
 
 use bftfs_certs::cluster_path;
 use bftfs_certs::joint::{Founding, found, make_member, replace_replica, request};
-use bftfs_net::cluster_file::{ClientMember, client_entry};
-use bftfs_net::{ClusterFile, Identity, Links};
+use bftfs_config::cluster_file::{ClientMember, client_entry};
+use bftfs_config::{ClusterFile, Identity};
+use bftfs_net::Links;
 use bftfs_proto::message::Message;
 use bftfs_proto::types::{ClientId, Principal, ReplicaId};
 

@@ -1,6 +1,6 @@
 //! Replicas whose cluster files have other settings.
 
-use bftfs_net::{ClusterFile, Durability};
+use bftfs_config::{ClusterFile, Durability};
 use bftfs_proto::types::{ClientId, Principal, ReplicaId};
 
 use crate::support::{Dir, Node, until};

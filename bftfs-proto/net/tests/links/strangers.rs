@@ -1,8 +1,9 @@
 //! Replicas whose keys are not known yet.
 
 use bftfs_certs::replace_replica;
-use bftfs_net::cluster_file::ReplicaMember;
-use bftfs_net::{ClusterFile, Event};
+use bftfs_config::ClusterFile;
+use bftfs_config::cluster_file::ReplicaMember;
+use bftfs_net::Event;
 use bftfs_proto::Digest;
 use bftfs_proto::config::MESSAGE_STEPS_MAX;
 use bftfs_proto::engine::To;

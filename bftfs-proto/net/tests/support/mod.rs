@@ -8,8 +8,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
 use bftfs_certs::{Authority, ClusterPlan, Period, Subject, cluster_path, init, leaf_paths};
-use bftfs_net::cluster_file::{ClientMember, client_entry};
-use bftfs_net::{ClusterFile, Event, Events, Identity, Links};
+use bftfs_config::cluster_file::{ClientMember, client_entry};
+use bftfs_config::{ClusterFile, Identity};
+use bftfs_net::{Event, Events, Links};
 use bftfs_proto::message::{Answer, Basis, Message, Promise, Reply, Tag};
 use bftfs_proto::types::{ClientId, Principal, ReplicaId};
 use bytes::Bytes;

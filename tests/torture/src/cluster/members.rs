@@ -6,10 +6,10 @@ use std::path::PathBuf;
 use std::process::{ExitStatus, Stdio};
 
 use anyhow::{Context as _, Result, ensure};
+use bftfs_config::ClusterFile;
+use bftfs_config::cluster_file::ReplicaMember;
+use bftfs_config::identity::Certificate;
 use bftfs_dev::{query, wait_until};
-use bftfs_net::ClusterFile;
-use bftfs_net::cluster_file::ReplicaMember;
-use bftfs_net::identity::Certificate;
 use serde_json::Value;
 
 use super::{Cluster, PATIENCE};

@@ -4,10 +4,10 @@
 use std::collections::BTreeSet;
 
 use anyhow::{bail, ensure};
+use bftfs_config::cluster_file::ReplicaMember;
 use bftfs_fs::approvals::REQUESTS_MAX;
 use bftfs_fs::history::HistoryChange;
 use bftfs_fs::{AdminRequest, Errno, Operation};
-use bftfs_net::cluster_file::ReplicaMember;
 use bftfs_node_server::ops::joint_approvals;
 use bftfs_node_server::period::date;
 use bftfs_proto::Digest;

@@ -4,10 +4,10 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
 use bftfs_certs::{allotted_id, key_of_client};
+use bftfs_config::cluster_file::is_client_name;
+use bftfs_config::identity::Identity;
 use bftfs_fs::approvals::approved_level;
 use bftfs_fs::{AdminRequest, Errno, Operation, Outcome, RegisteredClient, Rule, Time};
-use bftfs_net::cluster_file::is_client_name;
-use bftfs_net::identity::Identity;
 use bftfs_proto::Digest;
 use bftfs_proto::auth::PublicKey;
 use bftfs_proto::types::{ClientId, Principal};

@@ -4,9 +4,9 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use bftfs_config::input::parse_count;
 use bftfs_fs::LEVEL;
 use bftfs_fs::history::HistoryChange;
-use bftfs_net::input::parse_count;
 use clap::{Args, Subcommand};
 
 use super::capacity::capacity;
@@ -36,7 +36,7 @@ pub(crate) struct Admin {
     key: PathBuf,
     /// How long to wait for a quorum, and for each reply
     #[arg(long, value_name = "TIME", default_value = "30s", global = true, display_order = LAST)]
-    #[arg(value_parser = bftfs_net::input::parse_duration)]
+    #[arg(value_parser = bftfs_config::input::parse_duration)]
     timeout: Duration,
     /// Print lists, and what waits for other administrators, as a line of JSON
     #[arg(long, global = true, display_order = LAST)]
@@ -106,13 +106,13 @@ enum Command {
     /// stay unchanged; bytes and inodes are never set below what is in use or reserved
     Capacity {
         /// Maximum size of all files, such as 200M or 1T
-        #[arg(long, value_parser = bftfs_net::input::parse_quota)]
+        #[arg(long, value_parser = bftfs_config::input::parse_quota)]
         bytes: Option<u64>,
         /// Maximum number of files
         #[arg(long, value_parser = parse_count)]
         inodes: Option<u64>,
         /// Maximum size of the metadata: names, attributes and references to contents
-        #[arg(long, value_parser = bftfs_net::input::parse_quota)]
+        #[arg(long, value_parser = bftfs_config::input::parse_quota)]
         memory: Option<u64>,
     },
     /// Take, list, compare, remove and schedule snapshots: read-only states of all files

@@ -6,7 +6,7 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
-use bftfs_net::cluster_file::{ClientMember, client_entry};
+use bftfs_config::cluster_file::{ClientMember, client_entry};
 use bftfs_proto::auth::PublicKey;
 use bftfs_proto::types::ClientId;
 

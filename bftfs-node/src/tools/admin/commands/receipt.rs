@@ -14,9 +14,9 @@ use std::process::{Command, Stdio};
 use std::time::UNIX_EPOCH;
 
 use anyhow::{Context as _, Result, ensure};
+use bftfs_config::input::parse_bytes;
 use bftfs_fs::Attributes;
 use bftfs_fs::history::{History, RETENTION_XATTR, SnapshotInfo};
-use bftfs_net::input::parse_bytes;
 use clap::Args;
 use rustix::fs::{AtFlags, CWD, OFlags, getxattr, linkat, open};
 use serde_json::json;

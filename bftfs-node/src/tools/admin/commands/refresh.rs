@@ -27,9 +27,9 @@ use anyhow::{Context as _, ensure};
 use bftfs_certs::{
     ADMIN, BACKDATING, Subject, cluster_path, forget_keys, leaf_paths, replace_replica,
 };
-use bftfs_net::ClusterFile;
-use bftfs_net::identity::Certificate;
-use bftfs_net::input::{TimeKind, parse_days, parse_duration};
+use bftfs_config::ClusterFile;
+use bftfs_config::identity::Certificate;
+use bftfs_config::input::{TimeKind, parse_days, parse_duration};
 use bftfs_proto::auth::PublicKey;
 use bftfs_proto::message::{ColdObjects, Condition};
 use bftfs_proto::types::ReplicaId;

@@ -8,11 +8,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
 use bftfs_certs::Subject;
+use bftfs_config::ClusterFile;
+use bftfs_config::cluster_file::ReplicaMember;
+use bftfs_config::hosts::Place;
+use bftfs_config::identity::{Certificate, dns_names};
 use bftfs_fs::{Errno, Operation};
-use bftfs_net::cluster_file::ReplicaMember;
-use bftfs_net::hosts::Place;
-use bftfs_net::identity::{Certificate, dns_names};
-use bftfs_net::{ClusterFile, LinkError, Links};
+use bftfs_net::{LinkError, Links};
 use bftfs_node_server::ops::joint_approvals;
 use bftfs_proto::Digest;
 use bftfs_proto::auth::PublicKey;

@@ -1,8 +1,8 @@
 //! `bftfs-node admin reserve` and `reservations`.
 
 use anyhow::Context as _;
+use bftfs_config::input::{parse_count, parse_quota};
 use bftfs_fs::history::{BALANCE_MAX, Balance, HistoryChange};
-use bftfs_net::input::{parse_count, parse_quota};
 use bftfs_node_server::reservations::ReservationReport;
 use bftfs_proto::types::ClientId;
 use bytes::Bytes;

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bftfs_net::{ClusterFile, Event, Links};
+use bftfs_config::ClusterFile;
+use bftfs_net::{Event, Links};
 use bftfs_proto::engine::To;
 use bftfs_proto::message::{Condition, Message, ScrubProgress};
 use bftfs_proto::types::{Principal, ReplicaId};

@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
+use bftfs_config::ClusterFile;
 use bftfs_fs::{Call, Credentials, Errno, Operation, Response};
-use bftfs_net::{ClusterFile, Event, Links};
+use bftfs_net::{Event, Links};
 use bftfs_proto::config::quorum;
 use bftfs_proto::engine::To;
 use bftfs_proto::members::Members;

@@ -24,7 +24,6 @@ use bftfs_proto::types::{ClientId, Principal, ReplicaId};
 use serde::{Deserialize, Serialize};
 
 use crate::hosts::{Host, Hosts};
-pub use crate::input::parse_bytes;
 use crate::input::{quoted, read_text};
 use check::check;
 use members::{former_schema, removed_schema};

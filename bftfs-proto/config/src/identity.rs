@@ -217,7 +217,7 @@ impl Certificate {
 
     /// Returns the chain in the file at `path` if it differs from `old`, has the same key, and is
     /// valid now.
-    pub(crate) fn renewed(
+    pub fn renewed(
         path: &Path,
         old: &[CertificateDer<'static>],
     ) -> Option<Vec<CertificateDer<'static>>> {
@@ -227,7 +227,9 @@ impl Certificate {
         fits.then_some(chain)
     }
 
-    pub(crate) fn parse(der: &CertificateDer<'_>) -> Option<Self> {
+    /// `None` if it is no certificate, or has no Ed25519 key.
+    #[must_use]
+    pub fn parse(der: &CertificateDer<'_>) -> Option<Self> {
         let (_, x509) = X509Certificate::from_der(der).ok()?;
         let dates = x509.validity();
         let validity =
@@ -295,7 +297,7 @@ fn names(der: &CertificateDer<'_>) -> Option<Vec<String>> {
 }
 
 /// Returns the replica that a certificate names.
-pub(crate) fn replica_named(der: &CertificateDer<'_>) -> Option<ReplicaId> {
+pub fn replica_named(der: &CertificateDer<'_>) -> Option<ReplicaId> {
     let named = names(der)?.iter().find_map(|name| {
         name.strip_prefix("replica-")?.strip_suffix(".bftfs")?.parse().ok().map(ReplicaId)
     });
@@ -311,7 +313,8 @@ pub struct Identity {
     path: PathBuf,
     /// The dates of a self-signed certificate that was not valid when it was read.
     out_of_date: Option<Validity>,
-    pub(crate) chain: Vec<CertificateDer<'static>>,
+    /// The own certificate, and those that follow it in its file.
+    pub chain: Vec<CertificateDer<'static>>,
     key: PrivatePkcs8KeyDer<'static>,
     signer: Signer,
     reset_key: [u8; 32],
@@ -374,14 +377,14 @@ impl Identity {
     }
 
     /// Checks the dates that `load` has let pass.
-    pub(crate) fn require_valid(&self) -> Result<(), IdentityError> {
+    pub fn require_valid(&self) -> Result<(), IdentityError> {
         let error = |validity| Err(IdentityError::OutOfDate { path: self.path.clone(), validity });
         self.out_of_date.map_or(Ok(()), error)
     }
 
     /// Signs a certificate with the same key and DNS names that is valid by every clock. Peers up
     /// to 0.4.0 check the dates also in a joint cluster.
-    pub(crate) fn lasting(&self) -> Result<CertificateDer<'static>, rcgen::Error> {
+    pub fn lasting(&self) -> Result<CertificateDer<'static>, rcgen::Error> {
         let mut params = rcgen::CertificateParams::new(names(&self.chain[0]).unwrap_or_default())?;
         params.distinguished_name.push(rcgen::DnType::CommonName, "bftfs member");
         params.not_before = rcgen::date_time_ymd(1970, 1, 1);
@@ -389,7 +392,9 @@ impl Identity {
         Ok(params.self_signed(&rcgen::KeyPair::try_from(&self.key)?)?.into())
     }
 
-    pub(crate) fn private_key(&self) -> PrivateKeyDer<'static> {
+    /// The key, for TLS.
+    #[must_use]
+    pub fn private_key(&self) -> PrivateKeyDer<'static> {
         PrivateKeyDer::Pkcs8(self.key.clone_key())
     }
 
@@ -401,7 +406,7 @@ impl Identity {
 
     /// Returns a secret that survives restarts, so that peers of the previous process can be told
     /// that their connection is gone (RFC 9000 section 10.3).
-    pub(crate) fn reset_key(&self) -> [u8; 32] {
+    pub fn reset_key(&self) -> [u8; 32] {
         self.reset_key
     }
 

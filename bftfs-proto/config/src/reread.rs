@@ -15,20 +15,19 @@ const PATIENCE: Duration = Duration::from_millis(250);
 
 /// The reads that took too long, by their files.
 #[derive(Debug)]
-pub(crate) struct Reread<T>(Mutex<BTreeMap<PathBuf, Receiver<T>>>);
+pub struct Reread<T>(Mutex<BTreeMap<PathBuf, Receiver<T>>>);
 
 impl<T: Send + 'static> Reread<T> {
-    pub(crate) const fn new() -> Self {
+    /// No read is under way.
+    #[must_use]
+    #[expect(clippy::new_without_default, reason = "a static needs a constant")]
+    pub const fn new() -> Self {
         Self(Mutex::new(BTreeMap::new()))
     }
 
     /// Calls `read` on a thread that can be left behind. If it takes too long, this returns what
     /// the last late read gave, if anything. While such a read hangs, it returns `None` at once.
-    pub(crate) fn get(
-        &self,
-        path: &Path,
-        read: impl FnOnce(&Path) -> T + Send + 'static,
-    ) -> Option<T> {
+    pub fn get(&self, path: &Path, read: impl FnOnce(&Path) -> T + Send + 'static) -> Option<T> {
         let mut late = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let earlier = match late.get(path).map(Receiver::try_recv) {
             Some(Err(TryRecvError::Empty)) => return None,

@@ -50,7 +50,7 @@ impl fmt::Display for Host {
 
 impl Host {
     /// Asks the system's resolver, which may take many seconds. IPv4 comes first.
-    pub(crate) fn resolve(&self) -> Result<Vec<IpAddr>, String> {
+    pub fn resolve(&self) -> Result<Vec<IpAddr>, String> {
         let found = (self.0.as_str(), 0).to_socket_addrs();
         let found = found.map_err(|error| format!("cannot resolve {self}: {error}"))?;
         let mut all: Vec<IpAddr> = found.map(|address| address.ip()).collect();
