@@ -15,7 +15,7 @@ use bftfs_state::Digest;
 pub use feature::Feature;
 
 /// The level of this program.
-pub const LEVEL: u32 = 5;
+pub const LEVEL: u32 = 6;
 /// The level of the releases up to da18de4.
 pub const LEVEL_MIN: u32 = 1;
 

@@ -19,7 +19,7 @@ pub(crate) const FILE: &str = "stream.txt";
 /// damaged block in a cluster of one. From level 4, lost contents give the last.
 const UNREACHED: [&str; 3] = ["EMLINK", "ELOOP", "EIO"];
 /// The tables of the file service are numbered from 1 to this, at each level from 1 on.
-const TABLES: [u8; LEVEL as usize] = [24, 27, 34, 38, 38];
+const TABLES: [u8; LEVEL as usize] = [24, 27, 34, 38, 38, 38];
 /// No table has this number.
 const NO_TABLE: u8 = 36;
 

@@ -19,4 +19,4 @@ pub use identity::Identity;
 /// What `--version` prints after the name of a program: the release, and the newest formats and
 /// level that it knows.
 pub const VERSION: &str =
-    concat!(env!("CARGO_PKG_VERSION"), " (disk 6, archive 2, wire bftfs/8, level 5)");
+    concat!(env!("CARGO_PKG_VERSION"), " (disk 6, archive 2, wire bftfs/8, level 6)");
