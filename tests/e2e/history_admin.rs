@@ -13,7 +13,7 @@ use rustix::fs::statvfs;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::lab::{Lab, with_cluster, with_more_options, with_options};
+use crate::lab::{Lab, with_cluster, with_more_options};
 use crate::receipts::on_a_mount;
 use crate::small_disk::said;
 use crate::timing::bound;
@@ -469,22 +469,6 @@ fn names_stay_text_and_distinct() {
 
 mod long {
     use super::*;
-    use crate::long::{RELEASE_0_2_0, released};
-
-    #[test]
-    fn a_cluster_of_0_2_0_shows_its_status_and_is_told_to_upgrade() {
-        let old = released(RELEASE_0_2_0).expect("the release is built");
-        with_options(
-            |options| (options.replicas, options.programs) = (1, Some(old)),
-            |lab| {
-                for line in ["snapshot list", "snapshot take a", "retain a --for 1d", "retained"] {
-                    has(&run_as(lab, "admin", line, REFUSED)?, &["a cluster of level 3"]);
-                }
-                has(&status(lab)?, &["the cluster is at level 2"]);
-                Ok(())
-            },
-        );
-    }
 
     #[test]
     fn the_limits_of_snapshots_are_named() {

@@ -1,11 +1,9 @@
-//! Tests with today's release programs and with those of earlier releases: `scripts/test --long`.
+//! Tests with today's release programs and with those of the last release: `scripts/test --long`.
 
 mod delays;
 mod guides;
-mod joint;
 mod life;
 mod losses;
-mod old_trees;
 mod short_disks;
 
 use std::fs;
@@ -26,19 +24,15 @@ use crate::workload::Load;
 /// Time in which a replica takes part again, and reports its level.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// The commit of release 0.2.0.
-pub(crate) const RELEASE_0_2_0: &str = "89d5f491";
-/// The commit of release 0.3.0.
-const RELEASE_0_3_0: &str = "5a8c8a0c";
-/// The commit of release 0.4.0.
-const RELEASE_0_4_0: &str = "e2ca6283";
+/// The commit of the last release, 0.5.0.
+const RELEASE: &str = "a6a50872";
 
 /// What a replica says when the cluster has risen above its level.
 const OUTDATED: &str = "a later version of this program";
 
-pub(crate) fn released(commit: &str) -> Result<PathBuf> {
+fn released() -> Result<PathBuf> {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../scripts/release");
-    let output = Command::new(script).arg(commit).output()?;
+    let output = Command::new(script).arg(RELEASE).output()?;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     Ok(String::from_utf8(output.stdout)?.trim_end().into())
 }
@@ -50,27 +44,8 @@ fn the_released_program_knows_no_lies() {
 }
 
 #[test]
-fn a_replica_of_da18de4_stays_in_step_until_the_level_is_raised() {
-    stays_in_step("da18de4", |lab| field(lab, 3, "diverged") == true);
-}
-
-#[test]
-fn a_replica_of_0_2_0_stays_in_step_until_the_level_is_raised() {
-    stays_in_step(RELEASE_0_2_0, |lab| has_ended_with(lab, 3, OUTDATED));
-}
-
-#[test]
-fn a_replica_of_0_3_0_stays_in_step_until_the_level_is_raised() {
-    stays_in_step(RELEASE_0_3_0, |lab| has_ended_with(lab, 3, OUTDATED));
-}
-
-#[test]
-fn a_replica_of_0_4_0_stays_in_step_until_the_level_is_raised() {
-    stays_in_step(RELEASE_0_4_0, |lab| has_ended_with(lab, 3, OUTDATED));
-}
-
-fn stays_in_step(commit: &str, is_left_behind: fn(&Lab) -> bool) {
-    let old = released(commit).expect("the release is built");
+fn a_replica_of_the_last_release_stays_in_step_until_the_level_is_raised() {
+    let old = released().expect("the release is built");
     with_options(
         |options| options.programs = Some(old.clone()),
         |lab| {
@@ -78,7 +53,7 @@ fn stays_in_step(commit: &str, is_left_behind: fn(&Lab) -> bool) {
             let raise =
                 |client| lab.cluster.admin_as(client)?.arg("raise-level").output().context(client);
             admin(lab, &["set", "dev", "--admin"])?;
-            // This release would guard the cluster, which level 1 cannot do.
+            // Today's program would also guard the cluster.
             let mut released = Command::new(old.join("bftfs-node"));
             released.args(lab.cluster.admin_as("admin")?.get_args()).args(["approvals", "2"]);
             ensure!(released.status()?.success(), "two administrators are not required");
@@ -97,7 +72,7 @@ fn stays_in_step(commit: &str, is_left_behind: fn(&Lab) -> bool) {
             let said = String::from_utf8(raise("admin")?.stdout)?;
             ensure!(said.contains(&format!("level {LEVEL}\nreplica 3 has not reported")), "{said}");
             reach_checkpoint(lab, mount.point(), &[0, 1, 2])?;
-            ensure!(wait_until(PATIENCE, || is_left_behind(lab)), "it is faulty");
+            ensure!(wait_until(PATIENCE, || has_ended_with(lab, 3, OUTDATED)), "it is faulty");
 
             // With the new program and its old data, it replaces another replica in the quorum.
             upgrade(lab, 3)?;
@@ -108,23 +83,8 @@ fn stays_in_step(commit: &str, is_left_behind: fn(&Lab) -> bool) {
 }
 
 #[test]
-fn a_replica_can_go_back_to_0_2_0_until_the_level_rises() {
-    goes_back(RELEASE_0_2_0, 2, 4, "has format 5");
-}
-
-#[test]
-fn a_replica_can_go_back_to_0_3_0_until_the_level_rises() {
-    goes_back(RELEASE_0_3_0, 3, 5, OUTDATED);
-}
-
-#[test]
-fn a_replica_can_go_back_to_0_4_0_until_the_level_rises() {
-    goes_back(RELEASE_0_4_0, 4, 5, OUTDATED);
-}
-
-/// The release has this level and disk format, and ends with `refusal` after the rise.
-fn goes_back(commit: &str, level: u32, format: u8, refusal: &str) {
-    let old = released(commit).expect("the release is built");
+fn a_replica_can_go_back_to_the_last_release_until_the_level_rises() {
+    let old = released().expect("the release is built");
     with_options(
         |options| options.programs = Some(old.clone()),
         |lab| {
@@ -135,7 +95,6 @@ fn goes_back(commit: &str, level: u32, format: u8, refusal: &str) {
             let work = mount.point().join("work");
             fs::create_dir(&work)?;
             let load = Load::start(&work);
-            let formats = || [0, 1, 2, 3].map(|id| format_of(&lab.cluster.replica_dir(id)));
             let go_back = |id| {
                 lab.cluster.install(id, Some(&old))?;
                 lab.cluster.restart(id)
@@ -147,18 +106,14 @@ fn goes_back(commit: &str, level: u32, format: u8, refusal: &str) {
             ensure!(wait_until(PATIENCE, || field(lab, 1, "below_level") == json!([0, 3])));
             upgrade(lab, 3)?;
             reach_checkpoint(lab, strict.point(), &[0, 1, 2, 3])?;
-            ensure!(field(lab, 3, "agreed_level") == level, "the level rose too early");
-            ensure!(formats() == [format; 4], "{:?}", formats());
+            ensure!(field(lab, 3, "agreed_level") == LEVEL - 1, "the level rose too early");
 
             upgrade(lab, 0)?;
-            ensure!(wait_until(PATIENCE, || formats() == [5; 4]), "{:?}", formats());
             let has_risen = |id| field(lab, id, "agreed_level") == LEVEL;
             ensure!(wait_until(PATIENCE, || (0..4).all(has_risen)), "the level does not rise");
-            // With an unchanged format, only the state tells the release that it is too old.
-            if formats() == [format; 4] {
-                reach_checkpoint(lab, strict.point(), &[0, 1, 2, 3])?;
-            }
-            ensure!(go_back(2).is_err() && has_ended_with(lab, 2, refusal));
+            // Only the state tells the release that it is too old.
+            reach_checkpoint(lab, strict.point(), &[0, 1, 2, 3])?;
+            ensure!(go_back(2).is_err() && has_ended_with(lab, 2, OUTDATED));
             upgrade(lab, 2)?;
             reach_checkpoint(lab, strict.point(), &[0, 1, 2, 3])?;
 
@@ -170,21 +125,16 @@ fn goes_back(commit: &str, level: u32, format: u8, refusal: &str) {
 }
 
 #[test]
-fn local_locks_exclude_a_mount_of_0_2_0_after_a_recall_and_after_a_reclaim() {
-    let old = released(RELEASE_0_2_0).expect("the release is built");
+fn local_locks_exclude_a_mount_of_the_last_release_after_a_recall_and_after_a_reclaim() {
+    let old = released().expect("the release is built");
     for is_frozen in [false, true] {
         with_options(|_| {}, |lab| crate::custody::excludes(lab, Some(old.clone()), is_frozen));
     }
 }
 
 #[test]
-fn a_mount_of_0_2_0_loses_nothing_while_a_thief_is_at_work_and_the_others_recover() {
-    ransom::rehearse(Some(released(RELEASE_0_2_0).expect("the release is built")), ransom::PLACES);
-}
-
-/// The format of the data directory in the folder of a replica.
-fn format_of(replica: &Path) -> u8 {
-    fs::read(replica.join("data/identity")).expect("it was formatted")[8]
+fn a_mount_of_the_last_release_loses_nothing_while_a_thief_is_at_work_and_the_others_recover() {
+    ransom::rehearse(Some(released().expect("the release is built")), ransom::PLACES);
 }
 
 fn has_ended_with(lab: &Lab, id: u32, words: &str) -> bool {

@@ -19,7 +19,6 @@ use bftfs_node::tools::inspect::{inspect, verify};
 use bftfs_node_server::site::site;
 use bftfs_node_server::startup::Paths;
 use bftfs_proto::engine::{Record, Snapshots};
-use bftfs_proto::level::Feature;
 use bftfs_proto::types::ReplicaId;
 use bftfs_proto::{Digest, codec};
 use bftfs_store::data::{self, Opened};
@@ -196,13 +195,10 @@ pub(crate) fn check_writing(release: &Path) {
         ["data", "new", "archive", "again"].map(|name| place.path().join(name));
     let mut expected = files(&old);
     expected.retain(|path, _| !path.starts_with("evidence"));
-    let mut actual = BTreeMap::new();
-    if Feature::DiskFormat5.holds_at(cluster(release).level()) {
-        let [recorded, bucket] = ["cold", "bucket"].map(|name| place.path().join(name));
-        make_cold(release, &new, &bucket);
-        expected.extend(files(&recorded));
-        actual.extend(files(&bucket));
-    }
+    let [recorded, bucket] = ["cold", "bucket"].map(|name| place.path().join(name));
+    make_cold(release, &new, &bucket);
+    expected.extend(files(&recorded));
+    let mut actual = files(&bucket);
     fill(&new, &owner(release), &records(release, &old), &first_scene(release).checkpoints);
     actual.extend(files(&new));
 

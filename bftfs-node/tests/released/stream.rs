@@ -6,7 +6,6 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use bftfs_fs::{Call, LEVEL, decode_outcome};
-use bftfs_proto::level::Feature;
 use bftfs_proto::message::Body;
 
 use crate::player::{self, Player};
@@ -15,9 +14,8 @@ use crate::{disk, encodings};
 
 pub(crate) const FILE: &str = "stream.txt";
 
-/// The stream reaches all errors but these. They need 65,000 links, 4096 nested directories, and a
-/// damaged block in a cluster of one. From level 4, lost contents give the last.
-const UNREACHED: [&str; 3] = ["EMLINK", "ELOOP", "EIO"];
+/// The stream reaches all errors but these. They need 65,000 links and 4096 nested directories.
+const UNREACHED: [&str; 2] = ["EMLINK", "ELOOP"];
 /// The tables of the file service are numbered from 1 to this, at each level from 1 on.
 const TABLES: [u8; LEVEL as usize] = [24, 27, 34, 38, 38, 38];
 /// No table has this number.
@@ -87,8 +85,6 @@ pub(crate) fn check_coverage(release: &Path) {
     };
     assert_eq!(missing("Operation", calls.collect()), [""; 0], "operations that never succeed");
     assert_eq!(missing("Response", of("ok")), [""; 0], "responses that are never given");
-    let has_lost = Feature::LostContents.holds_at(disk::cluster(release).level());
-    let unreached = &UNREACHED[..UNREACHED.len() - usize::from(has_lost)];
-    assert_eq!(missing("Errno", of("error")), unreached, "errors that are never given");
+    assert_eq!(missing("Errno", of("error")), UNREACHED, "errors that are never given");
     assert_eq!(missing("Answer", of("answer")), ["Result", "Read"], "these are shown as outcomes");
 }

@@ -2,8 +2,8 @@
 //! `life` of `scripts/test --long`.
 //!
 //! Each change is made on a mount and in the *record*, a local directory. After each step, the
-//! cluster is compared with that. Bob keeps the programs of 0.2.0, and his mount until the cluster
-//! is restored from a backup.
+//! cluster is compared with that. Bob keeps the programs of the last release, and his mount
+//! until the cluster is restored from a backup.
 
 mod attack;
 mod backup;
@@ -24,7 +24,7 @@ use bftfs_dev::{Garage, Proxy, say};
 use bftfs_proto::level::LEVEL;
 
 use self::users::{ALICE, AUDITOR, BOB, MOUNT, THIEF};
-use super::{RELEASE_0_2_0, RELEASE_0_3_0, RELEASE_0_4_0, released};
+use super::released;
 use crate::joint::{EAST, Hosts, NEWCOMER, NORTH, SOUTH, WEST};
 use crate::testbed::with_bare_testbed;
 use crate::timing::bound;
@@ -50,8 +50,7 @@ struct Life<'a> {
 #[test]
 fn every_synced_byte_outlives_all_that_happens_to_a_cluster() -> Result<()> {
     Garage::require()?;
-    let (old, next) = (released(RELEASE_0_2_0)?, released(RELEASE_0_3_0)?);
-    let last = released(RELEASE_0_4_0)?;
+    let old = released()?;
     with_bare_testbed(Link::default(), |testbed, dir| {
         let mut life = Life {
             hosts: Hosts::new(testbed),
@@ -61,11 +60,9 @@ fn every_synced_byte_outlives_all_that_happens_to_a_cluster() -> Result<()> {
             recorded: Vec::new(),
             seen: BTreeSet::new(),
         };
-        life.step("found a cluster with 0.2.0, and fill it", |life| life.found(&old))?;
-        life.step("upgrade to 0.3.0 under load", |life| life.upgrade(Some(&next), 2, 3))?;
+        life.step("found a cluster with the last release, and fill it", |life| life.found(&old))?;
         life.step("retain a log, and schedule snapshots", Life::keep_history)?;
-        life.step("upgrade to 0.4.0 under load", |life| life.upgrade(Some(&last), 3, 4))?;
-        life.step("upgrade from 0.4.0 under load", |life| life.upgrade(None, 4, LEVEL))?;
+        life.step("upgrade under load", |life| life.upgrade())?;
         life.step("move two replicas to Garage", Life::move_to_garage)?;
         life.step("lose a disk", |life| life.lose_disk())?;
         life.step("replace an organisation", Life::replace_west)?;
@@ -93,7 +90,7 @@ impl Life<'_> {
     fn found(&self, old: &Path) -> Result<()> {
         for host in self.replicas.into_iter().chain([ALICE, BOB]) {
             self.hosts.testbed.install(host, Some(old))?;
-            self.hosts.run(host, "bftfs-mount --version | grep -F ' 0.2.0'")?;
+            self.hosts.run(host, &format!("bftfs-mount --version | grep 'level {}'", LEVEL - 1))?;
         }
         self.hosts.testbed.deploy()?;
         self.admit(AUDITOR, "auditor")?;
@@ -102,26 +99,26 @@ impl Life<'_> {
         self.under_load(|| self.back_up().map(drop))
     }
 
-    /// `docs/upgrading.md`: to a release or to today's programs, and so from one level to another.
-    fn upgrade(&self, release: Option<&Path>, from: u32, to: u32) -> Result<()> {
+    /// `docs/upgrading.md`.
+    fn upgrade(&self) -> Result<()> {
         self.under_load(|| {
             for host in self.replicas {
                 ensure!(
-                    self.status(host)?["agreed_level"] == from,
+                    self.status(host)?["agreed_level"] == LEVEL - 1,
                     "the level rose without {host}"
                 );
-                self.hosts.testbed.install(host, release)?;
+                self.hosts.testbed.install(host, None)?;
                 self.restart(host)?;
                 self.wait_for_work()?;
             }
             self.on_each_replica(|host| {
                 eventually(|| {
-                    ensure!(self.status(host)?["agreed_level"] == to, "the level does not rise");
+                    ensure!(self.status(host)?["agreed_level"] == LEVEL, "the level does not rise");
                     Ok(())
                 })
             })
         })?;
-        self.hosts.testbed.install(ALICE, release)?;
+        self.hosts.testbed.install(ALICE, None)?;
         self.bash(ALICE, &format!("umount $mount; {MOUNT}"))
     }
 
@@ -146,7 +143,7 @@ impl Life<'_> {
         })
     }
 
-    /// `docs/joint-clusters.md`. The auditor gets back the rule that 0.2.0 has logged.
+    /// `docs/joint-clusters.md`. The auditor gets back the rule that the last release has logged.
     fn replace_west(&mut self) -> Result<()> {
         self.hosts.admin(WEST, "revoke auditor", 0)?;
         self.under_load(|| self.hosts.expel_west())?;

@@ -11,11 +11,13 @@ use anyhow::{Context as _, Result, ensure};
 use bftfs_certs::{former_cluster_path, renew_id};
 use bftfs_config::ClusterFile;
 use bftfs_dev::{BucketFault, Garage, MountMode, MountRequest, Proxy, command, wait_until};
+use bftfs_fs::{Call, Credentials, Logged, Operation};
 use bftfs_proto::config::CHECKPOINT_INTERVAL_SEQS;
+use bftfs_proto::types::Wall;
 use rustix::io::Errno;
 use serde_json::Value;
 
-use super::{PATIENCE, RELEASE_0_3_0, RELEASE_0_4_0, released};
+use super::{PATIENCE, released};
 use crate::admin::admin;
 use crate::history_survives::node;
 use crate::lab::{Lab, with_cluster};
@@ -61,26 +63,24 @@ fn rot_and_an_emptied_bucket_cost_nothing() {
 fn a_cluster_that_waits_for_a_file_which_all_buckets_have_lost_comes_back() {
     with_site(|site| {
         let (lab, lost) = (site.lab, FILES[2]);
-        // A later mount would log the whole block.
-        let mut request = lab.cluster.mount_request("waits", MountMode::default())?;
-        request.programs = Some(released(RELEASE_0_4_0)?);
-        request.extra = vec!["--timeout".into(), "20s".into()];
-        let mount = lab.cluster.mount(&request)?;
-        // The mount gets a delegation, and its own copy of a block.
-        for _ in 0..CHECKPOINT_INTERVAL_SEQS {
-            File::create(mount.point().join("cases/busy"))?.sync_all()?;
-        }
-        fs::write(mount.point().join("last"), "acknowledged")?;
-        let file = File::options().read(true).write(true).open(mount.point().join(&lost[1..]))?;
-        file.read_exact_at(&mut [0], MIDDLE as u64)?;
+        let files = crate::library::connect(lab)?;
+        files.write("/last", "acknowledged")?;
+        let ino = files.metadata(lost)?.ino;
+        let grant = || files.ask(Operation::RedelegateRanges { ino, files_max: 100 }).is_ok();
+        ensure!(wait_until(PATIENCE, grant), "the directory is not delegated");
         (0..4).try_for_each(|id| site.rot(id, lost))?;
         site.start()?;
-        file.write_all_at(b"x", MIDDLE as u64).context("the mount has no delegation")?;
-        ensure!(file.sync_all().is_err());
+        // A correct holder would log the whole block.
+        let write =
+            Operation::Write { ino, offset: MIDDLE as u64, append: false, data: "x".into() };
+        let data = Call { credentials: Credentials::default(), operation: write }.encode();
+        let entries = vec![Logged { time: Wall(0), bytes: data.len().try_into()? }];
+        let log = Operation::Log { first: 0, entries, returned: Vec::new(), data };
+        ensure!(files.ask(log).is_err());
         let mut status = command("bftfs-node", None)?;
         let [said, _] = run(status.args(["status", "--socket"]).arg(lab.cluster.socket(0)), 0)?;
         ensure!(said.contains(&format!(" s for contents of {lost:?}")), "{said}");
-        drop((file, mount));
+        drop(files);
 
         site.stop()?;
         let archive = lab.cluster.beside("archive");
@@ -88,7 +88,7 @@ fn a_cluster_that_waits_for_a_file_which_all_buckets_have_lost_comes_back() {
         ensure!(names == [lost], "{names:?}");
         site.lose_replicas()?;
         site.import(&archive)?;
-        site.lacks_only(&[lost], Some(&released(RELEASE_0_3_0)?))?;
+        site.lacks_only(&[lost], Some(&released()?))?;
         site.lacks_only(&[lost], None)?;
 
         let mount = lab.mount("mnt", MountMode::default())?;

@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use bftfs_dev::testbed::{Isolation, Link, Testbed, in_network};
-use bftfs_dev::{LogPipe, is_mounted, query, wait_until};
+use bftfs_dev::{LogPipe, is_mounted, wait_until};
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use rustix::mount::UnmountFlags;
 use rustix::process::{Pid, Signal, kill_process};
@@ -43,9 +43,8 @@ pub(crate) const CONFINED: usize = 2;
 const OPTIONS: [&[&str]; MOUNTS.len()] =
     [&["-o", "async_append,async_write,compress"], &[], &["--own-bytes", "16M"]];
 const SUBTREE: &str = "work";
-/// The mount that runs the earlier release in a mixed cluster, and all hosts that do.
-pub(crate) const OLD_MOUNT: usize = 1;
-const OLD_HOSTS: [&str; 3] = [REPLICAS[0], REPLICAS[2], MOUNTS[OLD_MOUNT]];
+/// The hosts that run the last release in a mixed cluster.
+const OLD_HOSTS: [&str; 3] = [REPLICAS[0], REPLICAS[2], MOUNTS[1]];
 /// The program of replicas that lie.
 pub(crate) const LIAR: &str = "bftfs-node-byzantine";
 /// Time that a process has to mount, or to send what it has and end.
@@ -61,8 +60,6 @@ pub(crate) struct Cluster {
     pub(crate) old: Option<PathBuf>,
     /// Whether several organisations own it.
     is_joint: bool,
-    /// Whether it has level 4, and so the options of retention and of mounts that came with it.
-    pub(crate) has_cases: bool,
     buckets: Option<Buckets>,
     testbed: Mutex<Testbed>,
     /// The host of each replica, in the order of their ids.
@@ -90,14 +87,13 @@ impl Cluster {
         fs::create_dir(dir.join("logs"))?;
         let hosts = REPLICAS.into_iter().chain(SPARES).chain(MOUNTS);
         let pipes = hosts.map(|host| Ok((host, LogPipe::to(&log(dir, host))?)));
-        let mut cluster = Self {
+        let cluster = Self {
             dir: dir.to_owned(),
             clock,
             hangs: AtomicBool::new(false),
             programs: programs.to_owned(),
             old,
             is_joint,
-            has_cases: false,
             buckets: is_cold.then(|| Buckets::start(dir, &testbed)).transpose()?,
             testbed: Mutex::new(testbed),
             members: Mutex::new(REPLICAS.to_vec()),
@@ -110,7 +106,6 @@ impl Cluster {
         cluster.format(&["format"])?;
         cluster.admit_users()?;
         cluster.confine()?;
-        cluster.has_cases = cluster.supports_cases()?;
         (0..MOUNTS.len()).try_for_each(|mount| cluster.mount(mount))?;
         Ok(cluster)
     }
@@ -143,10 +138,9 @@ impl Cluster {
         log(&self.dir, host)
     }
 
-    /// Blocks all that replicas and mounts log, until `wait` returns. 0.2.0 does not bear that.
+    /// Blocks all that replicas and mounts log, until `wait` returns.
     pub(crate) fn with_stalled_logs(&self, wait: impl FnOnce()) -> Result<()> {
-        let mut pipes = self.pipes.iter().filter(|(host, _)| self.old_on(host).is_none());
-        let stalled = pipes.try_for_each(|(_, pipe)| pipe.stall()).map(|()| wait());
+        let stalled = self.pipes.values().try_for_each(LogPipe::stall).map(|()| wait());
         self.pipes.values().for_each(LogPipe::resume);
         Ok(stalled?)
     }
@@ -194,7 +188,7 @@ impl Cluster {
 
     /// Mounts the live files, in place of a dead mount if there is one.
     pub(crate) fn mount(&self, mount: usize) -> Result<()> {
-        self.mount_with(mount, if self.has_cases { OPTIONS[mount] } else { &[] })
+        self.mount_with(mount, OPTIONS[mount])
     }
 
     pub(crate) fn mount_with(&self, mount: usize, options: &[&str]) -> Result<()> {
@@ -230,20 +224,11 @@ impl Cluster {
 
     /// Makes a backup of the unmounted cluster, and replaces it by one that starts from that.
     pub(crate) fn back_up_and_restore(&self) -> Result<()> {
-        // The programs of da18de4 only have archives.
-        let has_backups =
-            self.program("bftfs-node", &["help", "backup"]).output()?.status.success();
-        let restore = if has_backups {
-            self.back_up()?;
-            &["restore", "--from", "backups", "--signed-by", "former.toml"][..]
-        } else {
-            self.export()?;
-            &["format", "--import", "archive"]
-        };
+        self.back_up()?;
         fs::rename(self.dir.join("data"), self.dir.join("data-before-restore"))?;
         fs::copy(self.dir.join("keys/cluster.toml"), self.dir.join("former.toml"))?;
         self.renew_id()?;
-        self.format(restore)
+        self.format(&["restore", "--from", "backups", "--signed-by", "former.toml"])
     }
 
     /// Makes a backup beside a running replica, and stops all.
@@ -253,26 +238,11 @@ impl Cluster {
             self.program_of(host, "bftfs-node", &["backup", "--cluster", "keys/cluster.toml"]);
         backup.args(["--to", "backups", "--data"]).arg(Path::new("data").join(host));
         self.run(host, backup)?;
-        self.stop_replicas(0)
+        self.stop_replicas()
     }
 
-    /// Stops all replicas, and exports an archive.
-    fn export(&self) -> Result<()> {
-        // An archive is as old as its replica, and up to f replicas may lag.
-        let hosts = self.members();
-        let executed =
-            |id: &usize| query(&self.socket(hosts[*id])).ok().map(|status| status.last_executed);
-        let id = (0..hosts.len()).max_by_key(executed).context("there are replicas")?;
-        self.stop_replicas(id)?;
-        let mut export = self.program("bftfs-node", &["export", "--cluster", "keys/cluster.toml"]);
-        export.args(["--id", &id.to_string(), "--out", "archive", "--data"]);
-        export.arg(Path::new("data").join(hosts[id]));
-        self.run(hosts[id], export)
-    }
-
-    fn stop_replicas(&self, first: usize) -> Result<()> {
-        let hosts = self.members();
-        hosts.iter().cycle().skip(first).take(hosts.len()).try_for_each(|host| {
+    fn stop_replicas(&self) -> Result<()> {
+        self.members().iter().try_for_each(|host| {
             self.signal(host, Signal::TERM)?;
             self.wait(host).map(drop)
         })

@@ -116,9 +116,7 @@ pub(crate) const ATTACKS: [Attack; 9] = {
 };
 
 /// Those that a log refuses.
-pub(crate) fn attacks_on_log(is_append_only: bool) -> &'static [Attack] {
-    &ATTACKS[..if is_append_only { 8 } else { 6 }]
-}
+pub(crate) const ATTACKS_ON_LOG: &[Attack] = ATTACKS.split_at(8).0;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

@@ -58,8 +58,8 @@ struct Cli {
     /// The directory with bftfs-node, bftfs-mount and bftfs-certs [default: those of this build]
     #[arg(long, value_name = "DIR")]
     programs: Option<PathBuf>,
-    /// The directory with those of 0.2.0, which found the cluster, and run two replicas and a mount
-    // Beside a liar, replicas of 0.2.0 may give stale reads.
+    /// The directory with those of the last release, which found the cluster, and run two replicas
+    /// and a mount
     #[arg(long, value_name = "DIR", conflicts_with = "hostile")]
     old: Option<PathBuf>,
     /// Each mount also writes large files, which the others read

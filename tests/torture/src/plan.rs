@@ -219,12 +219,6 @@ pub(crate) fn kills_a_mount(lanes: &[Lane]) -> bool {
     lanes.iter().flatten().any(|step| matches!(step.fault, Fault::Mount(_, Means::Kill)))
 }
 
-/// Whether a mount or a quorum is away for so long that calls may time out.
-pub(crate) fn has_long_absence(lanes: &[Lane]) -> bool {
-    let is_absence = |step: &&Step| matches!(step.fault, Fault::Mount(..) | Fault::Replicas(..));
-    lanes.iter().flatten().filter(is_absence).any(|step| step.length_ms > 20_000)
-}
-
 fn lane(
     random: &mut Rng,
     mut left_ms: u64,

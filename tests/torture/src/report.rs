@@ -46,10 +46,7 @@ pub(crate) struct Report {
     pub(crate) local_commits: usize,
     /// Those of them after which another mount made the next commit.
     pub(crate) handovers: usize,
-    /// Whether the cluster has snapshots and retention.
-    pub(crate) keeps_past: bool,
-    /// Set if it also has graces, holds and erasure.
-    pub(crate) cases: Option<CaseWork>,
+    pub(crate) cases: CaseWork,
     /// Whether large files are written.
     pub(crate) large: bool,
     /// Set if replicas have cold packs.
@@ -91,9 +88,9 @@ impl Report {
                 }
                 _ => {}
             }
-            if let (Kind::Case, Some(cases)) = (call.op.kind, &mut self.cases) {
-                cases.held += usize::from(call.op.action == Action::Hold);
-                cases.erased += usize::from(call.op.action == Action::Remove);
+            if call.op.kind == Kind::Case {
+                self.cases.held += usize::from(call.op.action == Action::Hold);
+                self.cases.erased += usize::from(call.op.action == Action::Remove);
             }
             self.syncs += usize::from(call.synced());
         }
@@ -123,7 +120,7 @@ impl Report {
     /// The kinds that were never changed, or never read.
     pub(crate) fn idle(&self) -> Vec<Kind> {
         let idle = |work: &Work| work.changes == 0 || work.reads == 0;
-        workload::kinds(self.keeps_past)
+        workload::kinds()
             .chain(self.large.then_some(Kind::Large))
             .filter(|kind| self.work.get(kind).is_none_or(idle))
             .collect()
@@ -151,18 +148,10 @@ impl fmt::Display for Report {
         }
         let (local, handovers) = (self.local_commits, self.handovers);
         writeln!(f, "{local} commits under local locks, {handovers} followed by another mount's")?;
-        if self.keeps_past {
-            let (removed, refused) = (self.removed_snapshots, self.refused_attacks);
-            writeln!(
-                f,
-                "{removed} snapshots removed, {refused} attacks on retained files refused"
-            )?;
-        } else {
-            writeln!(f, "snapshots and retention, which need level 3, were not used")?;
-        }
-        if let Some(CaseWork { held, erased }) = self.cases {
-            writeln!(f, "{held} cases held, {erased} erased")?;
-        }
+        let (removed, refused) = (self.removed_snapshots, self.refused_attacks);
+        writeln!(f, "{removed} snapshots removed, {refused} attacks on retained files refused")?;
+        let CaseWork { held, erased } = self.cases;
+        writeln!(f, "{held} cases held, {erased} erased")?;
         if let Some(cold) = self.cold {
             let (written, read) = (cold.written_bytes >> 20, cold.read_bytes >> 20);
             write!(f, "bucket: {:?} packs, {written} MiB written, {read} MiB read, ", cold.packs)?;

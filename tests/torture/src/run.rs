@@ -1,7 +1,4 @@
 //! A run: rounds of work and faults, each judged when it ends, and then a backup.
-//!
-//! `--old` leaves out level 3, and avoids the faults of 0.2.0: no replica lies, only new programs
-//! have stalled logs, and nobody waits for locks while calls may time out.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -14,11 +11,11 @@ use serde::Serialize;
 
 use crate::agent::Agent;
 use crate::check;
-use crate::cluster::{CONFINED, Cluster, OLD_MOUNT};
+use crate::cluster::{CONFINED, Cluster};
 use crate::history::{Action, Call, Episode, Kind, MOUNTS, Micros, Op, Outcome, SECOND};
 use crate::nemesis::{self, Nemesis};
 use crate::plan::{self, Lane, Planner, Temper};
-use crate::report::{CaseWork, Report};
+use crate::report::Report;
 use crate::workload::{GRACES, RETAINED, Round, SHARED};
 
 /// The faults of a round take this long at most, unless it has to wait for a liar or a change.
@@ -58,15 +55,9 @@ impl<'a> Run<'a> {
         report: &'a mut Report,
         temper: Temper,
     ) -> Result<Self> {
-        report.keeps_past = cluster.keeps_past()?;
-        if report.keeps_past {
-            cluster.retain(RETAINED, &[&format!("--append-only={}", cluster.has_cases)])?;
-        }
-        if cluster.has_cases {
-            report.cases = Some(CaseWork::default());
-            for (name, grace) in GRACES {
-                cluster.retain(name, &["--append-only", "--grace", grace])?;
-            }
+        cluster.retain(RETAINED, &[])?;
+        for (name, grace) in GRACES {
+            cluster.retain(name, &["--append-only", "--grace", grace])?;
         }
         let auditors = (0..MOUNTS.len()).map(|mount| Agent::start(cluster, mount));
         let auditors = auditors.collect::<Result<_>>()?;
@@ -111,12 +102,11 @@ impl<'a> Run<'a> {
         done?;
         let idle = self.report.idle();
         ensure!(idle.is_empty(), "changes or reads of {idle:?} never succeeded during the faults");
-        if self.report.keeps_past {
-            let removes = self.report.removed_snapshots > 0 || self.report.rounds < REMOVAL_ROUNDS;
-            ensure!(removes, "no snapshot was removed during the faults");
-            ensure!(self.report.refused_attacks > 0, "no attack was refused during the faults");
-        }
-        if let Some(cases) = self.report.cases.filter(|_| self.report.rounds >= REMOVAL_ROUNDS) {
+        let removes = self.report.removed_snapshots > 0 || self.report.rounds < REMOVAL_ROUNDS;
+        ensure!(removes, "no snapshot was removed during the faults");
+        ensure!(self.report.refused_attacks > 0, "no attack was refused during the faults");
+        if self.report.rounds >= REMOVAL_ROUNDS {
+            let cases = self.report.cases;
             ensure!(
                 cases.held > 0 && cases.erased > 0,
                 "no case was held or erased during the faults"
@@ -145,21 +135,13 @@ impl<'a> Run<'a> {
             self.planned.extend(plan::kinds(&lanes, length / 1000));
         }
         self.append("plan.jsonl", &[&lanes])?;
-        // On a mount of 0.2.0, a call that fails may keep its lock until the unmount.
-        let may_keep_locks = self.cluster.old.is_some() && plan::has_long_absence(&lanes);
-        let waits = !plan::kills_a_mount(&lanes) && !may_keep_locks;
-        let round =
-            Round::new(self.past.len() + 1, waits, self.report.keeps_past, self.cluster.has_cases);
+        let round = Round::new(self.past.len() + 1, !plan::kills_a_mount(&lanes));
         round.prepare(&mut self.auditors)?;
         self.work(&round, &lanes, &mut random, self.cluster.clock.now() + length)?;
         self.cluster.ensure_alive()?;
         round.audit(&mut self.auditors)?;
         if let Some(cold) = &mut self.report.cold {
             self.cluster.note_bucket_use(cold);
-        }
-        if may_keep_locks {
-            self.episodes.push(nemesis::unmount(self.cluster, OLD_MOUNT)?);
-            self.cluster.mount(OLD_MOUNT)?;
         }
         self.judge()?;
         if self.report.violations.is_empty() {
@@ -171,10 +153,8 @@ impl<'a> Run<'a> {
             if let Some((old, _)) = self.past.iter().rev().nth(SESSION_ROUNDS) {
                 old.take_locks(&mut self.auditors[mount])?;
             }
-            if round.keeps_past {
-                self.compare_snapshot(CONFINED, "a round later")?;
-                self.renew_snapshot(&round, mount)?;
-            }
+            self.compare_snapshot(CONFINED, "a round later")?;
+            self.renew_snapshot(&round, mount)?;
             round.remove_large_files(&mut self.auditors[mount])?;
             round.remove_trees(&mut self.auditors[mount])?;
             let files = describe(&mut self.auditors[1 - mount], &round)?;
@@ -186,9 +166,7 @@ impl<'a> Run<'a> {
     /// Replaces all snapshots by one of the present files, which are synced.
     fn renew_snapshot(&mut self, round: &Round, mount: usize) -> Result<()> {
         let (name, op) = (round.top(), description(&round.place(SHARED)));
-        if self.cluster.has_cases {
-            self.identified = Some(files(&mut self.auditors[mount], &identification(&op.path))?);
-        }
+        self.identified = Some(files(&mut self.auditors[mount], &identification(&op.path))?);
         let files = files(&mut self.auditors[mount], &op)?;
         self.cluster.take_snapshot(&name)?;
         // Or the live files could pass for the snapshot.
@@ -291,7 +269,7 @@ impl<'a> Run<'a> {
         self.compare_mounted_snapshot(when)?;
         self.cluster.mount(0)?;
         self.compare_snapshot(0, when)?;
-        if let Some((first, _)) = self.past.first().filter(|(round, _)| round.keeps_past) {
+        if let Some((first, _)) = self.past.first() {
             first.attack(&mut self.auditors[0])?;
             if is_restored {
                 first.attack_restored_cases(&mut self.auditors[0])?;
@@ -320,9 +298,7 @@ fn describe(agent: &mut Agent<'_>, round: &Round) -> Result<Vec<String>> {
     for path in round.homes().into_iter().chain(round.kept_cases()) {
         all.extend(files(agent, &description(&path))?);
     }
-    if round.keeps_past {
-        all.extend(files(agent, &description(&round.retained_log()))?);
-    }
+    all.extend(files(agent, &description(&round.retained_log()))?);
     Ok(all)
 }
 

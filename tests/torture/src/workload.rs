@@ -45,8 +45,8 @@ const PLAIN: [Kind; 7] = [
 const LOCKED: [Kind; 2] = [Kind::Flocked, Kind::Locked];
 
 /// Every kind that is changed and read.
-pub(crate) fn kinds(keeps_past: bool) -> impl Iterator<Item = Kind> {
-    let past = [Kind::Retained, Kind::Snapshot].into_iter().filter(move |_| keeps_past);
+pub(crate) fn kinds() -> impl Iterator<Item = Kind> {
+    let past = [Kind::Retained, Kind::Snapshot];
     PLAIN.into_iter().chain(LOCKED).chain([Kind::Database, Kind::Tree]).chain(past)
 }
 
@@ -73,10 +73,6 @@ pub(crate) struct Round {
     trees: Mutex<Vec<String>>,
     /// The large files of each mount.
     large: [Mutex<Vec<large::LargeFile>>; MOUNTS.len()],
-    /// Whether the cluster has snapshots and retention.
-    pub(crate) keeps_past: bool,
-    /// Whether it also has append-only directories, graces, holds and erasure.
-    has_cases: bool,
     cases: cases::Cases,
     /// The snapshots that the program on each mount has taken, and has not tried to remove.
     snapshots: [Mutex<Vec<past::Taken>>; MOUNTS.len()],
@@ -86,7 +82,7 @@ pub(crate) struct Round {
 }
 
 impl Round {
-    pub(crate) fn new(number: usize, waits: bool, keeps_past: bool, has_cases: bool) -> Self {
+    pub(crate) fn new(number: usize, waits: bool) -> Self {
         let (trees, large, snapshots, alone, has_killed) = Default::default();
         Self {
             number,
@@ -94,8 +90,6 @@ impl Round {
             ids: AtomicU32::new(1),
             trees,
             large,
-            keeps_past,
-            has_cases,
             cases: cases::Cases::default(),
             snapshots,
             alone,
@@ -105,10 +99,8 @@ impl Round {
 
     /// The programs on each mount.
     pub(crate) fn jobs(&self, large: bool) -> impl Iterator<Item = Job> {
-        let past = past::JOBS.into_iter().filter(|_| self.keeps_past);
         let large = large::JOBS.into_iter().filter(move |_| large);
-        let cases = self.has_cases.then_some(cases::JOB);
-        JOBS.into_iter().chain(visits::JOBS).chain(past).chain(large).chain(cases)
+        JOBS.into_iter().chain(visits::JOBS).chain(past::JOBS).chain(large).chain([cases::JOB])
     }
 
     pub(crate) fn top(&self) -> String {
@@ -129,10 +121,8 @@ impl Round {
             agent.insist(Kind::Directory, &self.place(place), Action::Sync)?;
         }
         self.prepare_visits(agents)?;
-        if self.has_cases {
-            self.prepare_cases(agents)?;
-        }
-        if self.keeps_past { self.prepare_past(agents) } else { Ok(()) }
+        self.prepare_cases(agents)?;
+        self.prepare_past(agents)
     }
 
     /// Runs a program until the round ends.
@@ -157,12 +147,8 @@ impl Round {
         for agent in agents.iter_mut() {
             agent.insist(Kind::Directory, &self.place(MOUNTS[agent.mount]), Action::Sync)?;
         }
-        if self.keeps_past {
-            self.audit_past(agents)?;
-        }
-        if self.has_cases {
-            self.audit_cases(agents)?;
-        }
+        self.audit_past(agents)?;
+        self.audit_cases(agents)?;
         for agent in agents {
             self.audit_large_files(agent)?;
             for place in MOUNTS.into_iter().chain([SHARED]) {

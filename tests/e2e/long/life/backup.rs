@@ -7,7 +7,7 @@ use super::users::{ALICE, AUDITOR, BOB, MOUNT};
 use crate::joint::{EAST, NEWCOMER, NORTH, SOUTH};
 
 impl Life<'_> {
-    /// Returns the digest. The first backup is by 0.2.0, and the next adds to its directory.
+    /// Returns the digest. The first backup is by the last release, and the next adds to it.
     pub(super) fn back_up(&self) -> Result<String> {
         let said = self.hosts.run(EAST, "bftfs-node backup --to backups")?;
         self.hosts.run(SOUTH, "bftfs-node backup verify backups >&2")?;

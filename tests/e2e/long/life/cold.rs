@@ -32,7 +32,7 @@ impl Life<'_> {
         }
         self.under_load(|| {
             self.buckets.keys().try_for_each(|host| self.restart(host))?;
-            // Far less than a pack, so what 0.2.0 has stored must move too.
+            // Far less than a pack, so what the last release has stored must move too.
             self.bash(AUDITOR, &format!("{MOUNT}; bulk later; umount $mount"))?;
             self.buckets.keys().try_for_each(|host| self.wait_until_cold(host))
         })?;

@@ -6,37 +6,17 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, Result, ensure};
 use bftfs_dev::testbed::WAITS;
-use bftfs_dev::{query, wait_until};
 use serde_json::Value;
 
 use super::keys::FOUNDERS;
-use super::{Cluster, PATIENCE, REPLICAS, SPARES};
+use super::{Cluster, SPARES};
 use crate::history::Outcome;
 
-/// The level that has both.
-const LEVEL: u64 = 3;
-/// The one that has their options, holds and erasure.
-const CASES_LEVEL: u64 = 4;
 /// Where the commands run. Its link fails only in hostile runs.
 const OFFICE: &str = SPARES[1];
 const FILE: &str = "keys/snapshots.toml";
 
 impl Cluster {
-    /// Whether a new cluster has snapshots and retention. Those of earlier releases have not.
-    pub(crate) fn keeps_past(&self) -> Result<bool> {
-        self.has_level(LEVEL)
-    }
-
-    pub(super) fn supports_cases(&self) -> Result<bool> {
-        self.has_level(CASES_LEVEL)
-    }
-
-    fn has_level(&self, level: u64) -> Result<bool> {
-        let status = || query(&self.socket(REPLICAS[0]));
-        wait_until(PATIENCE, || status().is_ok());
-        Ok(status()?.other.get("agreed_level").and_then(Value::as_u64) >= Some(level))
-    }
-
     pub(crate) fn retain(&self, name: &str, options: &[&str]) -> Result<()> {
         self.command(&[&["retain", name, "--for", "1y"], options].concat(), true).map(drop)
     }

@@ -6,7 +6,7 @@ use fastrand::Rng;
 use super::{Job, PLAIN, Round, SHARED};
 use crate::agent::Agent;
 use crate::cluster::CONFINED;
-use crate::history::{Action, Kind, MOUNTS, Op, attacks_on_log};
+use crate::history::{ATTACKS_ON_LOG, Action, Kind, MOUNTS, Op};
 use crate::plan::pick;
 
 /// The retained directory. It is in the root, so the confined mount does not see it.
@@ -56,7 +56,7 @@ impl Round {
     }
 
     pub(crate) fn attack(&self, agent: &mut Agent<'_>) -> Result<()> {
-        for &attack in attacks_on_log(self.has_cases) {
+        for &attack in ATTACKS_ON_LOG {
             agent.insist(Kind::Retained, &self.retained_log(), Action::Attack(attack))?;
         }
         Ok(())
@@ -89,7 +89,7 @@ impl Round {
 
     fn use_retained_log(&self, agent: &mut Agent<'_>, random: &mut Rng) -> Result<()> {
         if agent.mount != CONFINED {
-            let attack = pick(random, attacks_on_log(self.has_cases));
+            let attack = pick(random, ATTACKS_ON_LOG);
             for action in [self.append(), Action::Attack(attack), Action::Read] {
                 agent.call(Kind::Retained, &self.retained_log(), action)?;
             }
