@@ -94,9 +94,8 @@ pub enum Input {
     Arrived(Digest),
     /// So many bytes were read from the disk or the bucket to [serve](Output::Serve) this replica.
     Served(ReplicaId, u64),
-    /// A connection to this replica begins, and whether it carries [`Message::Offers`]. Without
-    /// this input, it does.
-    Connected(ReplicaId, bool),
+    /// A connection to this replica begins.
+    Connected(ReplicaId),
 }
 
 /// What a replica must remember across a restart.

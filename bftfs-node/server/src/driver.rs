@@ -309,7 +309,7 @@ impl Driver {
                 self.step(Input::Silent(id));
             }
             Event::Connected(from @ Principal::Replica(id)) => {
-                self.step(Input::Connected(id, self.links.has_offers(id)));
+                self.step(Input::Connected(id));
                 self.replica.parting.set_refusing(id, false);
                 if let Some(greeting) = self.replica.origins.greeting(self.me, &self.replica) {
                     self.links.send(To::One(from), &greeting);

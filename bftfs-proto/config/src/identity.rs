@@ -382,8 +382,8 @@ impl Identity {
         self.out_of_date.map_or(Ok(()), error)
     }
 
-    /// Signs a certificate with the same key and DNS names that is valid by every clock. Peers up
-    /// to 0.4.0 check the dates also in a joint cluster.
+    /// Signs a certificate with the same key and DNS names that is valid by every clock. Replicas
+    /// warn of the dates that they are shown, which do not count in a joint cluster.
     pub fn lasting(&self) -> Result<CertificateDer<'static>, rcgen::Error> {
         let mut params = rcgen::CertificateParams::new(names(&self.chain[0]).unwrap_or_default())?;
         params.distinguished_name.push(rcgen::DnType::CommonName, "bftfs member");

@@ -354,9 +354,8 @@ impl ClientHandle {
         let _ = self.jobs.send(Job::Listen(listener));
     }
 
-    /// From now on, requests of more than 16 KiB are sent compressed if that makes them smaller,
-    /// unless a replica of 0.3.0 or earlier is connected. Whoever watches the network then learns
-    /// something of their contents from their sizes.
+    /// From now on, requests of more than 16 KiB are sent compressed if that makes them smaller.
+    /// Whoever watches the network then learns something of their contents from their sizes.
     pub fn enable_compression(&self) {
         let _ = self.jobs.send(Job::Compress);
     }

@@ -8,7 +8,6 @@
 mod accept;
 mod arrivals;
 mod closed;
-mod compressing;
 mod connection;
 mod dial;
 mod endpoint;
@@ -27,7 +26,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -51,7 +50,6 @@ use crate::members::{Members, Standing};
 use crate::presented;
 use crate::tls::{TlsError, Trust};
 use crate::version::Protocols;
-use compressing::Compressing;
 use connection::{Connection, Queued};
 use endpoint::Endpoints;
 pub use events::{EventSender, Events, event_queue};
@@ -164,7 +162,7 @@ struct Shared {
     refusals: accept::Throttle,
     /// Whether each connection begins with a question for the members.
     asks_first: bool,
-    compressing: Compressing,
+    compresses: AtomicBool,
     /// The file of the own certificate and what it had at the start, if that expires.
     certificate: Option<(PathBuf, Certificate)>,
 }
@@ -269,7 +267,7 @@ impl Links {
             events,
             turns: AtomicU64::new(0),
             asks_first,
-            compressing: Compressing::default(),
+            compresses: AtomicBool::new(false),
             certificate: own.map(|own| (identity.path().into(), own)),
             peers,
             refusals,
@@ -316,13 +314,18 @@ impl Links {
                 .enqueue(to, topic, kind(message), |link| Some(link.enqueue_twice(&encoded)));
         }
         let follows = matches!(message, Message::Offer(..));
-        let compressed = self.compressed(&encoded);
+        let compresses = encoded.is_bulk() && self.shared.compresses.load(Ordering::Relaxed);
+        let encoded = compresses.then(|| encoded.compressed()).flatten().unwrap_or(encoded);
         self.enqueue(to, topic, kind(message), |connection| {
-            // An earlier release may have connected meanwhile.
-            let compressed = compressed.as_ref().filter(|_| connection.has_compression);
-            let encoded = compressed.unwrap_or(&encoded);
-            connection.carries(message).then(|| connection.enqueue(encoded, follows))
+            connection.carries(message).then(|| connection.enqueue(&encoded, follows))
         });
+    }
+
+    /// See [`ClientHandle::enable_compression`](crate::ClientHandle::enable_compression). It has no
+    /// effect on the links of a replica.
+    pub fn enable_compression(&self) {
+        let is_client = matches!(self.shared.me, Principal::Client(_));
+        self.shared.compresses.store(is_client, Ordering::Relaxed);
     }
 
     /// Calls `enqueue` for every connection that should carry the message, and counts what it
@@ -450,12 +453,6 @@ impl Links {
         let nanos = |to: &Connection| u64::try_from(to.traffic().round_trip.as_nanos());
         let peers = self.shared.peers();
         peers.replicas.iter().map(|(id, to)| (*id, nanos(to).unwrap_or(u64::MAX))).collect()
-    }
-
-    /// Whether the connection to this replica carries [`Message::Offers`], or there is none.
-    #[must_use]
-    pub fn has_offers(&self, id: ReplicaId) -> bool {
-        self.carries(id, &Message::Offers(vec![]))
     }
 
     /// Whether the connection to this replica carries this kind of message, or there is none.

@@ -3,26 +3,24 @@
 
 use bftfs_config::cluster_file::ClusterFile;
 use bftfs_proto::level::Feature;
-use bftfs_proto::message::{Data, Message};
+use bftfs_proto::message::Message;
 use bftfs_proto::types::Principal;
 use bftfs_proto::{Digest, codec};
 use quinn::crypto::rustls::HandshakeData;
 
 use crate::failure::LinkError;
 
-/// The wire versions that this program speaks, the newest first. None is ever taken out: a peer
-/// that shares none of them would be taken for one of [`FIRST`].
-const SPOKEN: &[&str] = &["bftfs/8", WITHOUT_SCRUBS, WITHOUT_OFFERS, WITHOUT_COMPLAINTS];
+/// The wire versions that this program speaks, the newest first.
+const SPOKEN: [&str; 2] = ["bftfs/8", WITHOUT_SCRUBS];
 /// The wire version of release 0.5.0.
 const WITHOUT_SCRUBS: &str = "bftfs/7";
-/// The wire version of release 0.4.0.
-const WITHOUT_OFFERS: &str = "bftfs/6";
-/// The wire version of the releases up to 0.3.0, which close a connection for an unknown message.
-const WITHOUT_COMPLAINTS: &str = "bftfs/5";
+/// Those of the releases up to 0.4.0. They are named only to be refused with a reason: a peer that
+/// shares no name with us would be taken for one of [`FIRST`].
+const RETIRED: [&str; 2] = ["bftfs/6", "bftfs/5"];
 /// The wire version of release 0905bbe, whose protocol could give wrong answers.
 const FIRST: &str = "bftfs/1";
 
-/// The name of a handshake that only shows certificates. Releases up to 0.4.0 refuse it.
+/// The name of a handshake that only shows certificates.
 pub(crate) const SHOWING: &str = "bftfs certificates";
 
 /// Hexadecimal digits of a digest of settings. It tells mistakes, and proves nothing.
@@ -46,9 +44,16 @@ impl Protocols {
             }
             names.push((format!("{version} {}", file.id), None));
         }
-        names.extend(
-            SPOKEN.iter().map(|version| ((*version).into(), Some(LinkError::OtherCluster))),
-        );
+        for version in RETIRED {
+            let reason = format!(
+                "one end speaks {version} (release 0.4.0 or earlier) and the other {}. Upgrade \
+                 it, as docs/upgrading.md describes",
+                SPOKEN[0]
+            );
+            names.push((format!("{version} {}", file.id), Some(LinkError::Other(reason))));
+        }
+        let of_others = SPOKEN.into_iter().chain(RETIRED);
+        names.extend(of_others.map(|version| (version.into(), Some(LinkError::OtherCluster))));
         let too_old = format!(
             "one end speaks {FIRST} (release 0905bbe) and the other {}. Upgrade the mounts and \
              move the cluster's data with `bftfs-node export`, as docs/upgrading.md describes",
@@ -77,34 +82,8 @@ pub(crate) fn chosen_name(quic: &quinn::Connection) -> Vec<u8> {
 
 /// Whether the wire version of a connection has this kind of message.
 pub(crate) fn carries(quic: &quinn::Connection, message: &Message) -> bool {
-    use Message::{AskCondition, Condition, Offers, Scrub, ScrubProgress, Vitals};
-    if matches!(message, Scrub(_) | ScrubProgress(_)) {
-        return !is_one_of(quic, &[WITHOUT_SCRUBS, WITHOUT_OFFERS, WITHOUT_COMPLAINTS]);
-    }
-    if matches!(message, Offers(_) | AskCondition | Condition(_) | Vitals { .. }) {
-        return has_offers(quic);
-    }
-    !matches!(message, Message::Complaint(_) | Message::Lacks(..) | Message::Data(Data::Lost(_)))
-        || !is_up_to_0_3_0(quic)
-}
-
-/// Whether the wire version of a connection has [`Message::Offers`].
-pub(crate) fn has_offers(quic: &quinn::Connection) -> bool {
-    !is_one_of(quic, &[WITHOUT_OFFERS, WITHOUT_COMPLAINTS])
-}
-
-/// Whether the wire version of a connection lets a client send compressed frames.
-pub(crate) fn has_compression(quic: &quinn::Connection) -> bool {
-    !is_up_to_0_3_0(quic)
-}
-
-fn is_up_to_0_3_0(quic: &quinn::Connection) -> bool {
-    is_one_of(quic, &[WITHOUT_COMPLAINTS])
-}
-
-fn is_one_of(quic: &quinn::Connection, versions: &[&str]) -> bool {
-    let name = chosen_name(quic);
-    versions.iter().any(|it| name.split(|byte| *byte == b' ').next() == Some(it.as_bytes()))
+    !matches!(message, Message::Scrub(_) | Message::ScrubProgress(_))
+        || !chosen_name(quic).starts_with(WITHOUT_SCRUBS.as_bytes())
 }
 
 /// A name with a digest of all settings, then one without the last setting, and so on. The first

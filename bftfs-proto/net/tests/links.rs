@@ -28,7 +28,7 @@ use bftfs_net::{ClientHandle, Event, Standing};
 use bftfs_proto::Digest;
 use bftfs_proto::client::{Failure, How};
 use bftfs_proto::engine::To;
-use bftfs_proto::message::{Complaint, Data, Message, Read, Tag, Vote};
+use bftfs_proto::message::{Data, Message, Read, Tag, Vote};
 use bftfs_proto::types::{ClientId, Principal, ReplicaId, Seq, SessionId, View};
 use bytes::Bytes;
 use support::{Dir, Node, PERIOD, next, next_message};
@@ -516,7 +516,7 @@ async fn a_peer_of_one_wire_version_connects_or_learns_that_its_cluster_is_anoth
     let dir = Dir::new(1);
     let _zero = Node::replica(&dir, 0);
     let alice = support::files(dir.path(), &Subject::Client("alice".into()));
-    for version in ["bftfs/5", "bftfs/6", "bftfs/7", "bftfs/8"] {
+    for version in ["bftfs/7", "bftfs/8"] {
         let [own, other] = [dir.file().id, Digest::ZERO].map(|id| format!("{version} {id}"));
         support::dial_offering(&dir, &alice, 0, &[&own, version, "bftfs/1"]).await.unwrap();
         let told = support::dial_offering(&dir, &alice, 0, &[&other, version, "bftfs/1"]).await;
@@ -525,15 +525,16 @@ async fn a_peer_of_one_wire_version_connects_or_learns_that_its_cluster_is_anoth
 }
 
 #[tokio::test]
-async fn a_client_tells_the_first_release_from_another_cluster() {
-    let of_da18de4 = format!("bftfs/5 {}", Digest::ZERO);
+async fn a_client_tells_an_old_release_from_another_cluster() {
     for (name, told) in [
         ("bftfs/1", "bftfs/1 (release 0905bbe)"),
-        (&of_da18de4, "another id"),
+        ("bftfs/5 ID", "bftfs/5 (release 0.4.0 or earlier)"),
+        ("bftfs/6 ID", "bftfs/6 (release 0.4.0 or earlier)"),
         ("bftfs/6", "another id"),
+        ("bftfs/7", "another id"),
     ] {
         let dir = Dir::new(1);
-        let _zero = support::accept_only(&dir, name);
+        let _zero = support::accept_only(&dir, &name.replace("ID", &dir.file().id.to_string()));
         let mut alice = Node::client(&dir, "alice");
         support::until(|| {
             alice.links.failures().values().any(|why| why.to_string().contains(told))
@@ -545,22 +546,12 @@ async fn a_client_tells_the_first_release_from_another_cluster() {
 
 #[tokio::test]
 async fn a_replica_gets_only_the_messages_of_its_wire_version() {
-    let all = &["ask", "ask-condition", "complaint", "offers", "scrub", "vitals"][..];
-    let without_scrubs = &["ask", "ask-condition", "complaint", "offers", "vitals"];
-    for (version, kinds) in
-        [(5, &all[..1]), (6, &["ask", "complaint"]), (7, without_scrubs), (8, all)]
-    {
+    for (version, kinds) in [(7, &["ask"][..]), (8, &["ask", "scrub"])] {
         let dir = Dir::new(1);
         let _zero = support::accept_only(&dir, &format!("bftfs/{version} {}", dir.file().id));
         let mut alice = Node::client(&dir, "alice");
         alice.connected(&[R0]).await;
-        let complaint = Complaint { tag: Tag::Open(5), waited_nanos: 1, missing: Vec::new() };
-        alice.links.send(To::One(R0), &Message::Complaint(complaint));
-        alice.links.send(To::One(R0), &Message::Offers(Vec::new()));
-        alice.links.send(To::One(R0), &Message::AskCondition);
-        alice.links.send(To::One(R0), &Message::Vitals { clients: Vec::new(), lacks_files: false });
         alice.links.send(To::One(R0), &Message::Scrub(1));
-        assert_eq!(alice.links.has_offers(ReplicaId(0)), version >= 7);
         assert_eq!(alice.links.carries(ReplicaId(0), &Message::Scrub(1)), version == 8);
         alice.links.send(To::One(R0), &Message::Ask(Tag::Open(5)));
         assert_eq!(alice.links.counters().sent.into_keys().collect::<Vec<_>>(), kinds);

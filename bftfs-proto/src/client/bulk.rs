@@ -14,7 +14,7 @@
 //! - The timeout of such a read and of later calls restarts, for 150 s and 17 s for each MiB that
 //!   other replicas have announced.
 //! - A repeated request names no replier. Replicas that have executed it then send only the digest
-//!   of an answer above 16 KiB; those of release 0.2.0 each send all of it.
+//!   of an answer above 16 KiB.
 //!
 //! Faulty replicas can use this patience. A replier that stops sending holds up a full read-ahead
 //! for about 0.5 s. One that trickles the first large answer of a mount can hold it for 3 s or 256

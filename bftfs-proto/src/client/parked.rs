@@ -3,8 +3,7 @@
 //! Ordering such a read makes it no faster, and below level 4 stalls all others. So it is repeated,
 //! in rounds, while replicas say in each that they wait. Fewer than w may lie, and get only a few.
 //!
-//! A read whose answers differ is still ordered. Clients of release 0.2.0 ignore the WANT by which
-//! a replica says that it waits, and order a slow read.
+//! A read whose answers differ is still ordered.
 
 use alloc::collections::BTreeSet;
 use core::mem;

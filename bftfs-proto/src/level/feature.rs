@@ -36,7 +36,6 @@ features! {
     4 RecallingRise "The rise recalls all cached answers.",
     4 ParkedRequests "A request that lacks blocks waits unordered, and its client may cancel it.",
     4 SeveralRequests "An administrator has several requests, and learns why one has ended.",
-    5 Offers "A replica that connects with a wire version without offers is faulty.",
     5 RevokedKeys "A revocation ends the client's sessions and its key, from a barrier on.",
     // Delegations.
     2 Budgets "A log has a budget, and a refused change ends the delegations of its session.",

@@ -11,7 +11,6 @@ use alloc::vec::Vec;
 use bftfs_state::Digest;
 use bytes::Bytes;
 
-use crate::config::URGENT_SLOT;
 use crate::level::Feature;
 use crate::message::{Message, Read, Request, Tag};
 use crate::service::Service;
@@ -165,10 +164,7 @@ impl<S: Service> Replica<S> {
         let missed = self.sort(self.state.dry_run(request));
         // Its cold blocks have all come once. Only for a batch does the source keep them together.
         let has_waited = received.is_some();
-        // Mounts up to 0.3.0 use this slot when all others are taken. Without it, they would lose
-        // their session and their unsent changes.
-        let is_last = matches!(request.tag(), Tag::Ordered(_, URGENT_SLOT, _));
-        if missed.damaged.is_empty() && (missed.cold.is_empty() || has_waited || is_last) {
+        if missed.damaged.is_empty() && (missed.cold.is_empty() || has_waited) {
             return false;
         }
         self.notify(request.client, Message::Lacks(request.tag(), missed.damaged.first().copied()));

@@ -60,9 +60,6 @@ fn refusal(words: &[u8]) -> String {
     quoted(ours.unwrap_or(&words).as_bytes())
 }
 
-/// The TLS alert of a peer of release da18de4 in another cluster (RFC 7301 section 3.2).
-const NO_APPLICATION_PROTOCOL: u8 = 120;
-
 /// The TLS alerts about a certificate of an unknown CA, and of another one with the same name (RFC
 /// 8446 section 6.2).
 const OTHER_CA: [u8; 2] = [48, 51];
@@ -80,11 +77,6 @@ pub(super) fn explain(error: &ConnectionError) -> LinkError {
             return LinkError::WrongId(quoted(&close.reason));
         }
         ApplicationClosed(close) => format!("the peer closed it: {}", quoted(&close.reason)),
-        ConnectionClosed(close)
-            if close.error_code == TransportErrorCode::crypto(NO_APPLICATION_PROTOCOL) =>
-        {
-            return LinkError::OtherCluster;
-        }
         ConnectionClosed(close) if is_about_ca(close.error_code) => {
             "it does not trust the CA of our certificate: compare ca.crt on both machines".into()
         }

@@ -180,8 +180,6 @@ pub(super) struct Connection {
     is_known: bool,
     /// That key, if the peer is a known replica.
     pub(super) replica_key: Option<PublicKey>,
-    /// Whether its wire version has compressed frames.
-    pub(super) has_compression: bool,
     /// A question that it has not answered.
     is_asked: AtomicBool,
     /// The last topics that the peer mentioned.
@@ -224,7 +222,6 @@ impl Connection {
             key_out: MacKey::derive(&secret, cluster, me, peer),
             is_known,
             replica_key,
-            has_compression: version::has_compression(&quic),
             is_asked: AtomicBool::new(false),
             quic,
             last_topics: Mutex::default(),
@@ -426,7 +423,7 @@ impl Connection {
         is_bulk: bool,
     ) -> Result<(), Reject> {
         let is_client = matches!(self.peer, Principal::Client(_));
-        let mut decoder = Decoder::new(self.has_compression && is_client);
+        let mut decoder = Decoder::new(is_client);
         let mut chunks: [Bytes; READ_CHUNKS] = Default::default();
         while let Ok(Some(count)) = stream.read_chunks(&mut chunks).await {
             if is_bulk {

@@ -10,7 +10,6 @@ use std::time::{Duration, Instant, SystemTime};
 
 use bftfs_config::identity::{Certificate, RENEWAL_DAYS, Validity};
 use bftfs_config::reread::Reread;
-use bftfs_proto::message::Message;
 use bftfs_proto::types::{Principal, ReplicaId};
 use quinn::ConnectionError;
 use tokio::time::{sleep, timeout};
@@ -174,11 +173,11 @@ impl Dialler {
 
     /// Certificates travel only in handshakes, and a replica warns of the last that it saw. So one
     /// more is made whenever the days left change: daily, and after a renewal. It makes no link and
-    /// leaves `link` alone. A replica that speaks an older wire version would refuse it.
+    /// leaves `link` alone.
     async fn show_renewals(&self, link: &Connection) -> Arc<Connection> {
-        let file =
-            self.shared.certificate.as_ref().filter(|_| link.carries(&Message::AskCondition));
-        let Some((path, first)) = file else { return std::future::pending().await };
+        let Some((path, first)) = &self.shared.certificate else {
+            return std::future::pending().await;
+        };
         let is_replica = matches!(self.shared.me, Principal::Replica(_));
         let dates = |peer: Option<Certificate>| Some(peer.filter(|_| is_replica)?.validity);
         let days =

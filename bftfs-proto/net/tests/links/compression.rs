@@ -97,32 +97,15 @@ async fn compressed_bulk_counts_in_full_and_keeps_its_place() {
 }
 
 #[tokio::test]
-async fn nothing_is_compressed_beside_a_replica_up_to_0_3_0() {
-    for (version, is_plain) in [(5, true), (6, false), (7, false)] {
-        let dir = Dir::new(4);
-        let _zero = support::accept_only(&dir, &format!("bftfs/{version} {}", dir.file().id));
-        let mut alice = Node::client(&dir, "alice");
-        // That mock serves one connection.
-        alice.connected(&[R0]).await;
-        let _one = Node::replica(&dir, 1);
-        support::until(|| alice.links.connected().contains(&R1)).await;
-        alice.links.enable_compression();
-        let message = bulk(text(BYTES));
-        assert_eq!(send(&alice, &message) == 2 * message.encode().len(), is_plain);
-    }
-}
-
-#[tokio::test]
 async fn a_wrong_compressed_frame_is_counted_and_costs_its_connection() {
     let good = frame(&[&text(BYTES)]);
     let (client, replica) = (Subject::Client("alice".into()), Subject::Replica(ReplicaId(1)));
     for (subject, version, frame, counted) in [
         (&client, 7, good.clone(), "client 1: Mac"),
-        (&client, 6, good.clone(), "client 1: Mac"),
-        (&client, 6, with_size(good.clone(), 0, BYTES + 1), "client 1: Malformed"),
-        (&client, 6, with_size(good.clone(), 0, 1 << 31), "client 1: Size"),
-        (&client, 5, good.clone(), "client 1: Size"),
-        (&replica, 6, good.clone(), "replica 1: Size"),
+        (&client, 8, good.clone(), "client 1: Mac"),
+        (&client, 8, with_size(good.clone(), 0, BYTES + 1), "client 1: Malformed"),
+        (&client, 8, with_size(good.clone(), 0, 1 << 31), "client 1: Size"),
+        (&replica, 8, good.clone(), "replica 1: Size"),
     ] {
         let dir = Dir::new(4);
         let zero = Node::replica(&dir, 0);

@@ -177,7 +177,7 @@ pub(crate) async fn dial(
     files: &(PathBuf, PathBuf),
     id: u32,
 ) -> Result<(quinn::Endpoint, quinn::Connection), String> {
-    dial_offering(dir, files, id, &[&format!("bftfs/5 {}", dir.file().id)]).await
+    dial_offering(dir, files, id, &[&format!("bftfs/8 {}", dir.file().id)]).await
 }
 
 /// The same with these names in ALPN.
@@ -241,7 +241,7 @@ pub(crate) async fn loiter(dir: &Dir, id: u32, count: u32) -> tokio::task::JoinS
         .unwrap()
         .with_root_certificates(roots(dir))
         .with_no_client_auth();
-    config.alpn_protocols = vec![b"bftfs/5".to_vec()];
+    config.alpn_protocols = vec![b"bftfs/8".to_vec()];
     let config = quinn::ClientConfig::new(Arc::new(QuicClientConfig::try_from(config).unwrap()));
     let address = dir.file().replicas[id as usize].address;
     let mut strangers = tokio::task::JoinSet::new();

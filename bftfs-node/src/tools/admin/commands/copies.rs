@@ -37,14 +37,13 @@ pub(super) fn check(
     let (mut doubts, mut warnings) = (Vec::new(), Vec::new());
     for (&id, said) in answers {
         let doubt = match said {
-            Said::Nothing => Some(format!("replica {id} does not say whether it lacks blocks")),
+            Said::Nothing | Said::CannotTell => {
+                Some(format!("replica {id} does not say whether it lacks blocks"))
+            }
             Said::Condition(Condition { has_state: false, .. }) => {
                 Some(format!("replica {id} has not stored the state yet"))
             }
             Said::Condition(_) => damage(id, said),
-            Said::CannotTell => {
-                Some(format!("replica {id} runs a release that cannot tell what it lacks"))
-            }
         };
         if ignored == Some(id) {
             warnings.extend(doubt.map(|doubt| format!("{doubt}, which is ignored")));
@@ -74,13 +73,12 @@ mod tests {
         stored_bytes: 0,
         cold: None,
     };
-    const DOUBTS: [(Said, &str); 6] = [
+    const DOUBTS: [(Said, &str); 5] = [
         (Said::Condition(Condition { needs_scrub: true, ..WHOLE }), "has had damage"),
         (Said::Condition(Condition { lacking_blocks: 1, ..WHOLE }), "lacks at least 1 blocks"),
         (Said::Condition(Condition { bucket_fails: true, ..WHOLE }), "cannot read from its bucket"),
         (Said::Condition(Condition { has_state: false, ..WHOLE }), "has not stored the state"),
         (Said::Nothing, "does not say"),
-        (Said::CannotTell, "runs a release that cannot tell"),
     ];
 
     /// Replicas 1 to 3 say this.

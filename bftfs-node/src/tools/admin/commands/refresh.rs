@@ -389,7 +389,7 @@ impl<'a> Visit<'a> {
             let period = patience.left(started.elapsed()).min(PROGRESS_PERIOD);
             let votes = votes_within(&self.session, replica, period)?;
             let said = self.session.conditions(&file, [replica], CONDITION_TIMEOUT)?[&replica];
-            let (now, mut is_done) = (started.elapsed(), said == Said::CannotTell);
+            let (now, mut is_done) = (started.elapsed(), false);
             if let Said::Condition(condition) = said {
                 (is_done, stored_bytes) = (condition.has_state, condition.stored_bytes);
                 patience.note(now, stored_bytes);

@@ -78,23 +78,6 @@ fn pools_that_are_full_of_different_requests_do_not_stop_their_client() {
     assert!(net.until(10 * SECOND, |net| !net.outcomes.is_empty()), "no answer{}", net.summary());
 }
 
-/// Replica 3 runs 0.4.0, and gets another address while its connections stay. Then replica
-/// 2 is stopped for its upgrade.
-#[test]
-fn a_replica_of_0_4_0_that_was_moved_is_not_asked_for_offers() {
-    let net = &mut cluster(4, 4);
-    (0..3).for_each(|at| net.step(at, Input::Connected(ReplicaId(3), false)));
-    net.step(3, Input::Connected(ReplicaId(0), false));
-    net.lose(|it| matches!(it.message, Message::Offers(_)) && it.concerns(3));
-    net.call(0, set(3, 3, Some(3))).unwrap();
-    assert!(net.until(10 * SECOND, |net| net.hosts[2].replica.members().generation == 1));
-    net.run(5 * SECOND);
-    crash(net, 2);
-    net.call(0, Operation::Null).unwrap();
-    let ticket = net.submit(0, write(ROOT, 0, LARGE));
-    assert!(millis(net, ticket, 10).is_some_and(|waited| waited < 100));
-}
-
 /// The primary crashes, and a mount sends eight large requests before the links report that.
 #[test]
 fn the_large_requests_of_a_session_keep_their_order_when_the_primary_crashes() {
@@ -221,7 +204,7 @@ fn a_holder_loses_nothing_when_a_replica_crashes_or_restarts() {
             net.plain(holder, write(file.ino, at << 19, 1 << 19)).unwrap();
             if at == 6 && restarts {
                 net.restart(id as usize, key(id));
-                (0..4).for_each(|to| net.step(to, Input::Connected(ReplicaId(id), true)));
+                (0..4).for_each(|to| net.step(to, Input::Connected(ReplicaId(id))));
             } else if at == 6 {
                 net.hosts[id as usize].runs = false;
             }

@@ -138,7 +138,7 @@ fn a_restarted_primary_is_offered_the_request_again() {
     net.lose(|it| brings(it, &[1]) && matches!(it.message, Message::Request(_)));
     net.restart(1, key(1));
     (1..4).for_each(|at| net.step(at, Input::Silent(ReplicaId(0))));
-    [2, 3].into_iter().for_each(|at| net.step(at, Input::Connected(ReplicaId(1), true)));
+    [2, 3].into_iter().for_each(|at| net.step(at, Input::Connected(ReplicaId(1))));
     assert!(millis(net, ticket) < 3000);
     assert_eq!((copies(net), views(net)), (1, 1));
 }
@@ -223,22 +223,6 @@ fn the_requests_of_a_session_keep_their_order_if_a_backup_offers_only_the_last()
     net.say(Machine(3), Machine(0), offers(1, &digests[1..]));
     net.run(SECOND);
     assert_eq!(proposed(net), digests);
-}
-
-/// The milliseconds of a large call that only the primary gets, beside a replica without offers.
-fn beside_release_0_4_0(level: u32) -> Option<u64> {
-    let (net, mount) = &mut cluster(level);
-    (0..3).for_each(|at| net.step(at, Input::Connected(ReplicaId(3), false)));
-    net.lose(|it| {
-        brings(it, &[1, 2, 3]) || matches!(it.message, Message::Offers(_)) && it.concerns(3)
-    });
-    let (began, (ticket, _)) = (net.nanos, submit(net, *mount));
-    net.until(SECOND, |net| net.outcomes.contains_key(&ticket)).then(|| (net.nanos - began) / MILLI)
-}
-
-#[test]
-fn offers_are_not_waited_for_while_a_replica_of_0_4_0_may_be_correct() {
-    assert_eq!([beside_release_0_4_0(4), beside_release_0_4_0(5)], [Some(20), None]);
 }
 
 /// It says that it has the request, and never proposes it.
