@@ -106,7 +106,7 @@ impl Found {
         let mut founding = Founding::named(&self.name);
         (founding.durability, founding.level) = (self.durability, self.level);
         (founding.capacity_bytes, founding.capacity_inodes) = (self.capacity, self.inodes);
-        founding.memory_bytes = self.memory.unwrap_or_else(|| founding.metadata_bound(dir));
+        founding.memory_bytes = self.memory.unwrap_or_else(|| founding.metadata_bound());
         joint::found(dir, &founding, &self.members, *days).context("no cluster was founded")?;
         show(dir)?;
         if dir.join("replica.key").exists() {

@@ -272,7 +272,7 @@ fn run_other(command: Command) -> anyhow::Result<()> {
                 days,
                 capacity_bytes: capacity,
                 capacity_inodes: inodes,
-                memory_bytes: memory.unwrap_or_else(|| metadata_bound(capacity, inodes, level)),
+                memory_bytes: memory.unwrap_or_else(|| metadata_bound(capacity, inodes)),
             };
             let file = init_with_hosts(&plan, level, &names(&hosts, replicas));
             let file = file.context("no cluster was created")?;

@@ -5,11 +5,9 @@ use std::path::{Path, PathBuf};
 
 use bftfs_config::cluster_file::Durability;
 use bftfs_proto::config::REPLICAS_MAX;
-use bftfs_proto::level::Feature;
 
 use crate::{ADMIN, CertsError, check_name};
 
-/// The default bound of release 0.2.0, whose replicas keep all metadata in memory.
 const METADATA_BYTES_MIN: u64 = 1 << 30;
 /// For an inode and its name.
 const METADATA_BYTES_PER_INODE: u64 = 512;
@@ -18,17 +16,12 @@ const CONTENT_BYTES_PER_METADATA_BYTE: u64 = 256;
 /// Disks are chosen by the capacity, so metadata gets at most this part of it.
 const CAPACITY_PARTS: u64 = 8;
 
-/// The default bound on metadata, in bytes, of a cluster that begins at `level`.
+/// The default bound on metadata, in bytes.
 ///
 /// It is 1/256 of the capacity and 512 bytes for each inode, but at most an eighth of the capacity,
-/// and at least 1 GiB. Below level 3 it is 1 GiB. Founders with different releases must compute the
-/// same, so the result for a released level never changes.
+/// and at least 1 GiB. Founders with different releases must compute the same.
 #[must_use]
-pub fn metadata_bound(capacity_bytes: u64, capacity_inodes: u64, level: u32) -> u64 {
-    // This format is what keeps out replicas of 0.2.0.
-    if !Feature::DiskFormat5.holds_at(level) {
-        return METADATA_BYTES_MIN;
-    }
+pub fn metadata_bound(capacity_bytes: u64, capacity_inodes: u64) -> u64 {
     let inodes = capacity_inodes.saturating_mul(METADATA_BYTES_PER_INODE);
     let needed = inodes.saturating_add(capacity_bytes / CONTENT_BYTES_PER_METADATA_BYTE);
     needed.min(capacity_bytes / CAPACITY_PARTS).max(METADATA_BYTES_MIN)

@@ -19,8 +19,8 @@ use bftfs_proto::engine::{Input, Release, To};
 use bftfs_proto::message::Message;
 use bftfs_proto::types::{Mono, Now, Principal, ReplicaId, Seq, View};
 use bftfs_store::data::note_promises_ended;
-use bftfs_store::writer::{StoreWriter, WriterError};
-use bftfs_store::{Owner, StoreBlocks, system};
+use bftfs_store::writer::StoreWriter;
+use bftfs_store::{StoreBlocks, system};
 use rustix::process::{Resource, getrlimit};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
@@ -168,7 +168,6 @@ impl Driver {
             ReplicaPolicy::new(node.me, node.file.id, signer, levels().0, node.reserve_bytes);
         let clients = node.file.clients.iter();
         let names = clients.map(|(id, of)| (Principal::Client(*id).to_string(), of.name.clone()));
-        let owner = Owner { cluster: node.file.id, replica: node.me.0 };
         let mut driver = Self {
             names: names.collect(),
             organisations: Organisations::new(&node.file, reception.organisations.clone()),
@@ -184,7 +183,7 @@ impl Driver {
             block_server: BlockServer::new(node.store.reader(), links.clone(), done.clone()),
             links,
             journal: JournalWriter::start(node.journal, node.file.durability, done.clone())?,
-            store: StoreWriter::start(node.store, &site(&node.data), owner, move |stored| {
+            store: StoreWriter::start(node.store, &site(&node.data), move |stored| {
                 // The replica may have stopped.
                 let _ = done.send(Done::Store(stored));
             })?,
@@ -323,7 +322,6 @@ impl Driver {
     fn on_done(&mut self, done: Done) -> anyhow::Result<()> {
         match done {
             Done::Journal(written) => self.replica.on_durable(written.context(JOURNAL_FAILED)?),
-            Done::Store(Err(WriterError::Format(why))) => return Err(why).context(FORMAT_FAILED),
             Done::Store(seq) => {
                 let seq = seq.context(STORE_FAILED)?;
                 self.inquiries.on_stored(seq);
@@ -370,7 +368,6 @@ impl Driver {
         // Before anything leaves that follows from operations which this program does not know.
         let agreed = self.replica.level();
         ensure!(agreed <= self.level, OUTDATED);
-        self.store.follow_level(agreed);
         self.replica.collect(|_, output| self.inquiries.on_output(output));
         self.check_divergence();
         self.members.prepare_to_part(&self.replica);
@@ -609,6 +606,3 @@ const JOURNAL_FAILED: &str = "the journal cannot be written, so the replica stop
 const STORE_FAILED: &str = "a checkpoint cannot be written, so the replica stops: its journal \
                             would grow without bound. Make room on the disk, repair it or raise \
                             the limit of open files, then start the replica again";
-const FORMAT_FAILED: &str = "the data directory cannot get the format of the cluster's level, so \
-                             the replica stops. Make room on the disk or repair it, then start the \
-                             replica again";

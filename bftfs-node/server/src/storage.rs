@@ -2,21 +2,13 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, ensure};
+use anyhow::Context as _;
 use bftfs_config::input::parse_bytes;
-use bftfs_store::{
-    COLD_FORMAT, DataOptions, ENCRYPTING_FORMAT, Owner, data, remember_settings, system,
-};
+use bftfs_store::{DataOptions, Owner, disk::IdentityFile, remember_settings, system};
 use clap::Args;
 
 use crate::bucket::ColdSettings;
 use crate::disk_space::fit_to_disk;
-use crate::site::site;
-
-/// Why `--cold` is refused.
-const COLD_NEEDS_LEVEL: &str = "\
-    `--cold` needs a cluster at level 3, because release 0.2.0 cannot read cold packs. Run all \
-    replicas with this release and without `--cold` until `bftfs-node status` shows that level";
 
 /// The options of `bftfs-node run` for the store. The default does not scrub by itself.
 #[derive(Clone, Debug, Default, Args)]
@@ -67,8 +59,8 @@ impl Storage {
 fn enable_cold(settings: &Path, data: &Path, owner: &Owner) -> anyhow::Result<()> {
     let cold = ColdSettings::load(settings)?;
     cold.check_private(settings)?;
-    let format = if cold.encrypts() { ENCRYPTING_FORMAT } else { COLD_FORMAT };
-    ensure!(data::raise_if_empty(&site(data), owner, format)? >= COLD_FORMAT, COLD_NEEDS_LEVEL);
+    // Nothing is written in a directory that is not this replica's.
+    IdentityFile::read(&system::disk(data), owner)?;
     let _lock = system::disk(data).lock()?;
     let failed = || format!("cannot note the place of cold packs in {}", data.display());
     remember_settings(&system::disk(data).sub("store"), settings).with_context(failed)

@@ -16,7 +16,6 @@ use bftfs_proto::message::Message;
 use bftfs_proto::types::{Lsn, Principal, ReplicaId, Seq};
 use bftfs_state::Digest;
 use bftfs_store::journal::{IDLE_NANOS, Journal};
-use bftfs_store::writer::WriterError;
 use bftfs_store::{Reader, records};
 use tokio::sync::mpsc::UnboundedSender;
 use tracing::{error, warn};
@@ -36,7 +35,7 @@ pub(crate) enum Done {
     /// All records up to this one are durable.
     Journal(io::Result<Lsn>),
     /// The checkpoint with this sequence number is stored.
-    Store(Result<Seq, WriterError>),
+    Store(io::Result<Seq>),
     /// So many bytes were read for this replica.
     Served(ReplicaId, u64),
 }

@@ -5,13 +5,11 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context as _, ensure};
-use bftfs_fs::highest_level;
 use bftfs_node_server::bucket::ColdSettings;
 use bftfs_node_server::level::known_level;
 use bftfs_node_server::site::site;
 use bftfs_node_server::startup::{Member, Paths};
 use bftfs_proto::engine::{Record, Recovery};
-use bftfs_proto::level::{Feature, LEVEL_MIN};
 use bftfs_proto::message::StateRoot;
 use bftfs_proto::replica::Loaded;
 use bftfs_proto::types::{ReplicaId, Seq, Wall};
@@ -101,26 +99,18 @@ pub(crate) fn import_with(
         let source: Arc<dyn Source> = Arc::new(store.blocks());
         let mut loaded = Loaded::open(root, &source).map_err(io::Error::other)?;
         migrate::convert_imported(store, &mut loaded)?;
-        let level = known_level(&loaded.service)?;
+        known_level(&loaded.service)?;
         if let Some(broken) = crate::tools::checked::check(&loaded.service)?.first() {
             return Err(io::Error::other(format!("its file system breaks a rule: {broken}")));
-        }
-        // Level 1 keeps the level of the archive and the reports of its replicas. These would
-        // raise the level, and stop the older programs for which the cluster begins so low.
-        if !Feature::Restores.holds_at(file.level()) && highest_level(&loaded.service) > LEVEL_MIN {
-            return Err(io::Error::other(
-                "it is of a cluster that had newer programs than those of level 1, at which this \
-                 one begins. Run `bftfs-certs new-id` of this release again, without `--level`",
-            ));
         }
         // A joint cluster always begins with its founders, and takes no clients from an archive.
         if new_administrators || file.is_joint() {
             succession::warn_of_dismissed(&loaded.service, None, &file, false);
         }
         if new_administrators && !file.is_joint() {
-            return known_level(&succession::appoint(store, loaded.root, &file)?.service);
+            succession::appoint(store, loaded.root, &file)?;
         }
-        Ok(level)
+        Ok(())
     };
     let fill = Some(Fill { write: &mut fill, cold });
     as_owner(&paths.data, || data::format_with(&site(&paths.data), &owner, &options, &[], fill))

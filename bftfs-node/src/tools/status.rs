@@ -302,10 +302,8 @@ fn cold_lines(cold: &ColdReport, line: &mut impl FnMut(&str, String)) {
         cold.plain_objects,
         mebibytes(cold.plain_bytes)
     );
-    match cold.encryption {
-        ColdEncryption::Off => {}
-        ColdEncryption::Waiting => line("encryption", format!("waits for level 5; {plain}")),
-        ColdEncryption::On => line("encryption", format!("on; {plain}")),
+    if cold.encryption == ColdEncryption::On {
+        line("encryption", format!("on; {plain}"));
     }
     if let objects @ 1.. = cold.unknown.objects {
         line("unknown", format!("{objects} objects: see `bftfs-node scrub --help`"));

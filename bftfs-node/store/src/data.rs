@@ -11,16 +11,13 @@ use std::path::Path;
 
 use bftfs_host::Remains;
 use bftfs_proto::codec;
-use bftfs_proto::engine::Record;
-use bftfs_proto::level::first_level;
-use bftfs_proto::types::Seq;
-use tracing::{info, warn};
+use tracing::warn;
 
 use crate::cold::objects::remember_settings;
 use crate::device::DirectoryLock;
 use crate::disk::{Blob, Disk, IdentityFile, Seal, UNFINISHED};
 use crate::error::DataError;
-use crate::format::{COLD_FORMAT, ENCRYPTING_FORMAT, Owner, format_at};
+use crate::format::{COLD_FORMAT, Owner};
 use crate::journal::{self, DurableMark, Entry, Gap, Journal};
 use crate::layout::object::ObjectNames;
 use crate::layout::superblock::{LoadedCheckpoint, SLOTS, Superblock};
@@ -105,8 +102,8 @@ pub fn format(
 /// The first contents of a store.
 #[expect(missing_debug_implementations, reason = "it has a closure")]
 pub struct Fill<'a> {
-    /// Writes them, and returns the agreed level of their state.
-    pub write: &'a mut dyn FnMut(&mut Store) -> io::Result<u32>,
+    /// Writes them.
+    pub write: &'a mut dyn FnMut(&mut Store) -> io::Result<()>,
     /// With the path of a bucket's settings, packs go cold meanwhile.
     pub cold: Option<&'a Path>,
 }
@@ -135,7 +132,8 @@ pub fn format_with(
     create(site, identity, options, records, fill, lock)
 }
 
-/// Opens the data directory. Changes only the index before it has read everything.
+/// Opens the data directory. Changes only the index before it has read everything. Then it gives
+/// the directory the format that its store needs.
 ///
 /// # Errors
 /// If there is no data, if another process has the directory open, if it belongs to another replica
@@ -153,10 +151,7 @@ pub fn open(site: &Site, identity: &Owner, options: &DataOptions) -> Result<Open
     let mut seal = IdentityFile::read(disk, identity)?.seal();
     require_secret(disk, Some(&seal))?;
     // A copy of `identity` that was put back may be older than the encryption.
-    if !seal.encrypts && has_encrypted_objects(disk) {
-        IdentityFile::raise(disk, identity, ENCRYPTING_FORMAT)?;
-        seal.encrypts = true;
-    }
+    seal.encrypts = seal.encrypts || has_encrypted_objects(disk);
     let mark = DurableMark::read(disk, &seal, options.durability)?;
     let journal = disk.sub("journal").with(options.durability);
     let mut found = journal::read(&journal, &seal, mark.group())?;
@@ -180,6 +175,8 @@ pub fn open(site: &Site, identity: &Owner, options: &DataOptions) -> Result<Open
         warn!("{torn}; it is dropped");
     }
     let (mut store, checkpoint) = Store::open(&site.sub("store"), seal, *options, lock.clone())?;
+    // Before the first upload: a directory that has begun to encrypt does so for good.
+    IdentityFile::raise(disk, identity, store.format())?;
     store.start()?;
     let (journal, records) =
         Journal::open(journal, found, seal, *options, mark, lock, site.runtime.clone())?;
@@ -256,22 +253,6 @@ pub fn open_read_only(site: &Site, identity: &Owner) -> Result<ReadOnlyData, Dat
     Ok(ReadOnlyData { records, format, journal, store: site.sub("store"), seal, options, lock })
 }
 
-/// Gives a directory without a state this format at once: it learns the level only with a state,
-/// which may not fit its disk, and it has nothing that an earlier release would miss. Returns the
-/// format that the directory has then. It may read the whole journal.
-pub fn raise_if_empty(site: &Site, owner: &Owner, format: u32) -> Result<u32, DataError> {
-    if IdentityFile::read(&site.disk, owner).is_ok_and(|found| found.format >= format) {
-        return Ok(format);
-    }
-    let found = open_read_only(site, owner)?;
-    let is_first =
-        |record: &Vec<u8>| codec::decode::<Record>(record).is_ok_and(|it| it.seq() == Some(Seq(1)));
-    if found.has_checkpoint()? || !found.records.is_ok_and(|all| !all.iter().any(is_first)) {
-        return Ok(found.format);
-    }
-    IdentityFile::raise(&site.disk, owner, format).map(|()| format)
-}
-
 fn require_identity(disk: &Disk, expected: &Owner) -> Result<(), DataError> {
     if exists(disk, "identity")? {
         return Ok(());
@@ -333,15 +314,8 @@ fn create(
         remove_unfinished(&store)?;
     }
     store::create(&store.disk, &seal)?;
-    let level = first_level(&identity.cluster);
-    let mut format = format_at(level);
-    if let Some(fill) = fill {
-        let (brought, needed) = create_filled(site, seal, *options, &lock, fill)?;
-        format = format.max(needed);
-        if brought > level {
-            info!("these files are of level {brought}: every replica needs a program that has it");
-        }
-    }
+    let filled = fill.map(|fill| create_filled(site, seal, *options, &lock, fill));
+    let format = filled.transpose()?.unwrap_or(COLD_FORMAT);
     DurableMark::create(disk, &seal)?;
     if !records.is_empty() {
         let mark = DurableMark::read(disk, &seal, options.durability)?;
@@ -354,15 +328,14 @@ fn create(
     IdentityFile { identity: *identity, secret, format }.write(disk)
 }
 
-/// Replaces the empty store with one that `fill` writes to. Returns what that returns, and the
-/// format that the store needs.
+/// Replaces the empty store with one that `fill` writes to. Returns the format that it needs.
 fn create_filled(
     site: &Site,
     seal: Seal,
     options: DataOptions,
     lock: &DirectoryLock,
     Fill { write, cold }: Fill<'_>,
-) -> Result<(u32, u32), DataError> {
+) -> Result<u32, DataError> {
     let (disk, new, dir) = (&site.disk, site.sub("store.new"), site.disk.path("store"));
     if exists(disk, "store.new")? {
         // Left by an interrupted attempt.
@@ -375,15 +348,14 @@ fn create_filled(
     }
     let options = DataOptions { cold: cold.is_some(), ..options };
     let (mut store, _) = Store::open(&new, seal, options, lock.clone())?;
-    let cold_format = if store.awaits_format() { ENCRYPTING_FORMAT } else { COLD_FORMAT };
-    store.follow_format(cold_format);
+    let format = store.format();
     store.start()?;
     let filled = write(&mut store).inspect_err(|_| store.finish_upload());
-    let filled = filled.and_then(move |level| store.close_filled().map(|()| level));
+    let filled = filled.and_then(move |()| store.close_filled());
     if filled.is_err() {
         remove_unfinished(&new)?;
     }
-    let level = filled.map_err(DataError::io("fill the store in", disk.dir()))?;
+    filled.map_err(DataError::io("fill the store in", disk.dir()))?;
     let replace = || {
         // Without this, the next attempt would take the store for one whose `identity` is lost.
         disk.create(UNFINISHED)?;
@@ -392,8 +364,7 @@ fn create_filled(
         disk.rename("store.new", "store")?;
         disk.sync_names()
     };
-    let format = if cold.is_some() { cold_format } else { format_at(level) };
-    replace().map(|()| (level, format)).map_err(DataError::io("replace", &dir))
+    replace().map(|()| format).map_err(DataError::io("replace", &dir))
 }
 
 fn exists(disk: &Disk, name: &str) -> Result<bool, DataError> {

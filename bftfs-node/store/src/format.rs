@@ -2,25 +2,19 @@
 
 use std::fmt;
 
-use bftfs_proto::level::Feature;
 use bftfs_state::Digest;
 use serde::{Deserialize, Serialize};
 
 /// The newest format of a data directory. That of a directory is that of its `identity`.
 pub const FORMAT: u32 = ENCRYPTING_FORMAT;
 /// The format of a directory that encrypts its cold packs, and of no other.
-pub const ENCRYPTING_FORMAT: u32 = 6;
-/// The first format with cold packs.
-pub const COLD_FORMAT: u32 = 5;
-/// The format of a directory below level 3, and of each file whose encoding has not changed since.
+pub(crate) const ENCRYPTING_FORMAT: u32 = 6;
+/// The format of any other directory, once a replica has run on it.
+pub(crate) const COLD_FORMAT: u32 = 5;
+/// The format of a directory up to release 0.2.0, and of each file that has not changed since.
 pub(crate) const BASE_FORMAT: u32 = 4;
 /// The format of release 0905bbe, which is only exported.
 pub const FIRST_FORMAT: u32 = 2;
-
-/// The format of a directory at this agreed level. All releases that know the level can open it.
-pub(crate) const fn format_at(level: u32) -> u32 {
-    if Feature::DiskFormat5.holds_at(level) { COLD_FORMAT } else { BASE_FORMAT }
-}
 
 /// The owner of a data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -45,7 +45,7 @@ pub use cold::copy::copy_pack;
 pub use cold::objects::remember_settings;
 pub use cold::report::{ColdEncryption, ColdReport, UnknownReport};
 pub use error::{DataError, is_rot};
-pub use format::{COLD_FORMAT, ENCRYPTING_FORMAT, FIRST_FORMAT, FORMAT, Owner};
+pub use format::{FIRST_FORMAT, FORMAT, Owner};
 pub use layout::superblock::LoadedCheckpoint;
 pub use options::{DataOptions, SyncPolicy};
 pub use pinned::{Pinned, PinnedBlocks};

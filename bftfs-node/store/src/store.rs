@@ -31,7 +31,7 @@ use crate::cold::report::ColdEncryption;
 use crate::device::{DirectoryLock, StoreDefect};
 use crate::disk::{Disk, Seal};
 use crate::error::DataError;
-use crate::format::ENCRYPTING_FORMAT;
+use crate::format::{COLD_FORMAT, ENCRYPTING_FORMAT};
 use crate::index::packs::{Obsolete, Tier};
 use crate::layout::pack;
 use crate::layout::superblock::{LoadedCheckpoint, Superblock, roots_of};
@@ -103,16 +103,10 @@ pub(crate) fn create(disk: &Disk, seal: &Seal) -> Result<(), DataError> {
 }
 
 impl Store {
-    /// Whether its settings ask for encryption, for which the directory lacks the format.
-    pub(crate) fn awaits_format(&self) -> bool {
-        self.shared.encryption() == ColdEncryption::Waiting
-    }
-
-    /// The directory has this format durably, or will be removed unless it gets it.
-    pub(crate) fn follow_format(&self, format: u32) {
-        if format >= ENCRYPTING_FORMAT {
-            self.shared.cold().begin_encrypting();
-        }
+    /// The format that its directory needs.
+    pub(crate) fn format(&self) -> u32 {
+        let encrypts = self.shared.seal.encrypts || self.shared.encryption() == ColdEncryption::On;
+        if encrypts { ENCRYPTING_FORMAT } else { COLD_FORMAT }
     }
 
     /// Returns a handle with which other threads read blocks.

@@ -293,18 +293,18 @@ fn extract_files(cluster: &Recorded) {
 
 #[test]
 fn the_joint_cluster_of_0_2_0_keeps_its_fingerprint_and_its_administration() {
-    restore_joint(&Recorded::unpack("0.2.0"), JOINT_ID_RENEWED, 4);
+    restore_joint(&Recorded::unpack("0.2.0"), JOINT_ID_RENEWED);
 }
 
 #[test]
 fn later_joint_clusters_keep_their_fingerprints_and_their_administration() {
     for cluster in FROM_0_3_0.map(Recorded::unpack) {
         let renewed = ClusterFile::load(&cluster.path("joint/renewed.toml")).unwrap();
-        restore_joint(&cluster, &renewed.id.to_string(), 5);
+        restore_joint(&cluster, &renewed.id.to_string());
     }
 }
 
-fn restore_joint(cluster: &Recorded, renewed_id: &str, format: u8) {
+fn restore_joint(cluster: &Recorded, renewed_id: &str) {
     let [file, certificate, key, data, shown] =
         ["cluster.toml", "replica.crt", "replica.key", "new", "shown.txt"]
             .map(|name| cluster.path("joint").join(name));
@@ -316,11 +316,6 @@ fn restore_joint(cluster: &Recorded, renewed_id: &str, format: u8) {
     cluster.restore_backup("joint/backup", &paths, |dir| drop(joint::renew_id(dir).unwrap()));
     let renewed = ClusterFile::load(&paths.cluster).unwrap().id.to_string();
     assert_eq!(renewed, renewed_id);
-    assert_eq!(
-        fs::read(paths.data.join("identity")).unwrap()[8],
-        format,
-        "the release can open it"
-    );
     let read = reader(&paths);
     let founder = " admin read-only";
     assert_eq!(Seen::through(&read).rules, [founder, founder, founder, founder, "carol read-only"]);
@@ -367,14 +362,12 @@ fn goes_on_in_place(release: &str) {
     let run = |id| Running(cluster.node("run", id, &format!("data/{id}")).spawn().unwrap());
     let format = |id| fs::read(cluster.path(&format!("data/{id}/identity"))).unwrap()[8];
     let status = |id| cluster.ask(id, OperatorCommand::Status);
-    let released = [0, 1, 2].map(format);
     let mut replicas: Vec<_> = (0..3).map(run).collect();
     if file.level() < LEVEL {
         let awaits_the_last =
             |id| status(id).is_some_and(|it| it["below_level"] == Value::from([3]));
         assert!(wait_until(PATIENCE, || (0..3).all(awaits_the_last)));
         assert_eq!(status(0).unwrap()["agreed_level"], file.level());
-        assert_eq!([0, 1, 2].map(format), released, "the release can still open them");
     }
     replicas.push(run(3));
     assert!(wait_until(PATIENCE, || (0..4).all(|id| format(id) == 5)), "the format rises");

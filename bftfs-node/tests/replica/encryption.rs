@@ -5,7 +5,7 @@ use std::fs;
 use bftfs_proto::contents::PIECE_BYTES;
 
 use super::commands::{node, said};
-use super::store::{check_block, files_ending, fill, filled};
+use super::store::{check_block, files_ending, filled};
 use super::*;
 
 /// Three packs of 1 MiB, and a little more.
@@ -58,35 +58,18 @@ impl Cluster {
     }
 }
 
-/// At level 4, because the last replica has never run. Replica 0 begins with this line.
-fn three_at_level_4(line: &str) -> Cluster {
-    let mut cluster = Cluster::format(4, None, 4);
-    cluster.run_cold(line);
-    (1..3).for_each(|id| cluster.replicas[id] = Some(cluster.command(id).spawn().unwrap()));
-    fill(cluster, BLOCKS, PIECE_BYTES)
-}
-
 #[test]
-fn a_new_directory_encrypts_at_once_and_an_existing_one_from_level_5() {
-    let new = three_at_level_4(LINE);
-    new.await_encrypted();
-    assert_eq!(new.wait_until(0, |_| true)["agreed_level"], 4);
-    assert_eq!((new.disk_format(0), new.readable_objects()), (6, 0));
-    drop(new);
-
-    let mut cluster = three_at_level_4("");
+fn a_directory_begins_to_encrypt_at_its_start_and_remembers_that() {
+    let mut cluster = filled(1, BLOCKS, PIECE_BYTES);
+    cluster.run_cold("");
     cluster.await_cold(|it| it["packs"] == 3 && it["encryption"] == "off");
-    cluster.run_cold(LINE);
-    cluster.await_cold(|it| it["encryption"] == "waiting" && it["plain_objects"] == 3);
-    let (_, text) = said(&mut node(&cluster, "status --socket replica-0/data/status.sock"));
-    assert!(text.contains("encryption   waits for level 5; 3 objects with 2 MiB are"), "{text}");
-    assert!(text.contains("new packs stay on the local disk until"), "{text}");
     assert_eq!((cluster.disk_format(0), cluster.readable_objects()), (5, 3));
 
-    cluster.replicas[3] = Some(cluster.command(3).spawn().unwrap());
+    cluster.run_cold(LINE);
     assert_eq!(cluster.await_encrypted()["encryption"], "on");
-    assert_eq!(cluster.readable_objects(), 0);
-    assert_eq!([0, 1].map(|id| cluster.disk_format(id)), [6, 5]);
+    assert_eq!((cluster.disk_format(0), cluster.readable_objects()), (6, 0));
+    let (_, text) = said(&mut node(&cluster, "status --socket replica-0/data/status.sock"));
+    assert!(text.contains("encryption   on; 0 objects"), "{text}");
     cluster.run_cold("");
     assert_eq!(cluster.await_cold(|_| true)["encryption"], "on", "the directory remembers");
 }

@@ -209,25 +209,6 @@ pub(super) fn pass_checkpoint(cluster: &Cluster, client: &ClientHandle) {
 }
 
 #[test]
-fn below_level_3_only_a_replica_without_a_state_may_have_cold_packs() {
-    let mut cluster = Cluster::start_three_at_level_1();
-    let client = cluster.client("alice");
-    for name in ["in the journal", "in a checkpoint"] {
-        mkdir(&client, name).unwrap();
-        cluster.stop(2);
-        let (mut command, bucket) = with_bucket(&cluster, 2);
-        let output = command.stderr(Stdio::piped()).output().unwrap();
-        let said = String::from_utf8_lossy(&output.stderr);
-        assert!(!output.status.success() && said.contains("`--cold` needs a cluster at level 3"));
-        assert_eq!(fs::read_dir(bucket).unwrap().count(), 0);
-        cluster.replicas[2] = Some(cluster.command(2).spawn().unwrap());
-        pass_checkpoint(&cluster, &client);
-    }
-    cluster.replicas[3] = Some(with_bucket(&cluster, 3).0.spawn().unwrap());
-    cluster.wait_until(3, |status| status["agreed_level"] == LEVEL);
-}
-
-#[test]
 fn a_single_replica_reaches_its_stable_checkpoint_through_cold_blocks() {
     let mut cluster = filled(1, 100, PIECE_BYTES);
     let start = |cluster: &mut Cluster| {

@@ -414,17 +414,10 @@ pub(super) fn exported(cluster: &Cluster, id: usize) -> Result<PathBuf, String> 
 }
 
 #[test]
-fn an_archive_with_a_report_of_level_2_begins_no_cluster_of_level_1() {
+fn an_archive_of_level_1_begins_a_cluster_at_the_newest_level() {
     let mut old = Cluster::start_three_at_level_1();
     old.stop(0);
     let archive = exported(&old, 0).unwrap();
-
-    let new = Cluster::format(1, None, 1);
-    let data = new.dir.path().join("restored");
-    let mut import = new.command_with("format", 0, &data);
-    let output = import.arg("--import").arg(&archive).stderr(Stdio::piped()).output().unwrap();
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(!output.status.success() && said.contains("without `--level`"), "{said}");
     let status = Cluster::start_from(4, Some(&archive)).wait_until(3, |_| true);
     assert_eq!(status["agreed_level"], LEVEL);
     assert_eq!(status["below_level"], Value::Array(Vec::new()));

@@ -104,13 +104,6 @@ pub fn claimed_level(tree: &Tree) -> Option<u32> {
     postcard::take_from_bytes(&record).ok().map(|(agreed, _)| agreed)
 }
 
-/// The highest level that is agreed or that a replica has reported.
-#[must_use]
-pub fn highest_level(tree: &Tree) -> u32 {
-    let Levels { agreed, reported, .. } = Levels::peek(tree);
-    reported.into_values().fold(agreed, u32::max)
-}
-
 /// The agreed level, without a note in the tree.
 pub(crate) fn peek(tree: &Tree) -> u32 {
     Levels::peek(tree).agreed

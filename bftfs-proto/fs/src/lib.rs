@@ -55,7 +55,7 @@ pub use errno::Errno;
 pub use execute::Effect;
 pub use garbage::{REMOVED_FILES_MAX, removed_files};
 pub use inspect::{inspect, statistics};
-pub use level::{LEVEL, LevelOf, agreed_level, claimed_level, highest_level, level_report};
+pub use level::{LEVEL, LevelOf, agreed_level, claimed_level, level_report};
 pub use operation::{
     AdminLogEntry, AdminRequest, Allocation, COPY_BYTES_MAX, Capacity, DirectoryEntry, DiskSpace,
     IdRange, Lock, LockClass, LockKind, LockQuestion, Logged, OPERATION_STEPS_MAX, Operation,

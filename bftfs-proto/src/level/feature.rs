@@ -73,10 +73,8 @@ features! {
     5 ShownBalances "statfs shows a client its reservation, and those of others as used.",
     5 CountedRuns "A snapshot does not record the absence of later runs of authors.",
     // Storage.
-    3 DiskFormat5 "A data directory has format 5, which release 0.2.0 refuses.",
     3 RecordedMemory "A checkpoint records the memory that the keys of the service take.",
     3 LastingShortage "The report of a nearly full disk outlasts the session that made it.",
-    5 DiskFormat6 "A data directory may get format 6, which 0.4.0 refuses, and encrypt cold packs.",
     // These go by the level at which the cluster began.
     2 ComparedSettings "Replicas whose cluster files differ in a setting refuse each other.",
     2 Restores "A cluster can begin with a backup, or with an archive of a higher level.",

@@ -38,7 +38,7 @@ pub struct Founding {
 }
 
 impl Founding {
-    /// A cluster with the defaults of `bftfs-certs found`, but 1 GiB of metadata at any level.
+    /// A cluster with the defaults of `bftfs-certs found`, but 1 GiB of metadata.
     #[must_use]
     pub fn named(name: &str) -> Self {
         Self {
@@ -51,10 +51,10 @@ impl Founding {
         }
     }
 
-    /// The [bound on metadata](crate::metadata_bound) that suits it if it is founded in `dir`.
+    /// The [bound on metadata](crate::metadata_bound) that suits it.
     #[must_use]
-    pub fn metadata_bound(&self, dir: &Path) -> u64 {
-        crate::metadata_bound(self.capacity_bytes, self.capacity_inodes, self.first_level(dir))
+    pub fn metadata_bound(&self) -> u64 {
+        crate::metadata_bound(self.capacity_bytes, self.capacity_inodes)
     }
 
     fn first_level(&self, dir: &Path) -> u32 {

@@ -242,7 +242,7 @@ fn create(
         let blocks = iter::from_fn(next).fuse();
         store.import(checkpoint.clone(), sessions.added.iter().cloned().map(Ok).chain(blocks))?;
         let mut tree = open_untrusted(service, Arc::new(store.blocks())).map_err(failed)?;
-        let level = known_level(&tree)?;
+        known_level(&tree)?;
         if what.new_administrators || is_fresh {
             succession::warn_of_dismissed(&tree, Some(old), &member.file, is_fresh);
             let changed = succession::appoint(store, root, &member.file)?;
@@ -255,7 +255,7 @@ fn create(
             );
         }
         admitted = Some(Admitted::of(&tree, &member.file));
-        Ok(level)
+        Ok(())
     };
     let (site, options) = (site(&paths.data), member.options_for(&paths.data));
     thread::scope(|scope| {

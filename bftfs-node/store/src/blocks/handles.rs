@@ -16,11 +16,8 @@ use super::passes::ScrubReport;
 use super::purge::PurgeReport;
 use crate::bucket::is_unavailable;
 use crate::cold::reads::{ColdReads, IfCold};
-use crate::cold::report::{ColdEncryption, ColdReport};
+use crate::cold::report::ColdReport;
 use crate::index::packs::{Pack, PackHome, Tier};
-
-const AWAITS_LEVEL: &str = "new packs stay on the local disk until the cluster is at level 5, \
-                            which `encrypt = true` needs: upgrade all replicas";
 
 /// New blocks are cached while at most this many wait for a checkpoint. More are a bulk write,
 /// which is not worth a copy and would displace the blocks that are in use.
@@ -76,7 +73,6 @@ impl StoreBlocks {
         let packs = self.0.index().packs.of(Tier::Cold).len();
         let refusal = self.0.index().damaged.refusal();
         let encryption = self.0.encryption();
-        let wait = (encryption == ColdEncryption::Waiting).then(|| AWAITS_LEVEL.to_owned());
         let (plain_objects, plain_bytes) = self.0.cold.as_ref().map_or((0, 0), |cold| cold.plain());
         let cold = self.0.cold.as_ref().map(|cold| ColdReport {
             name: Some(cold.tag()),
@@ -84,7 +80,7 @@ impl StoreBlocks {
             bytes: sizes.0,
             waiting_bytes: self.0.waiting_bytes(),
             dead_bytes: cold.loose.kept_bytes(),
-            problem: cold.problem().or(refusal).or(wait),
+            problem: cold.problem().or(refusal),
             unknown: cold.unknown.lock().clone(),
             encryption,
             plain_objects,

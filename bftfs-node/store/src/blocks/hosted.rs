@@ -48,7 +48,7 @@ impl HostStore for StoreBlocks {
         let index = self.0.index();
         let is_behind = index.queue.bytes() > BACKLOG_BYTES;
         let awaits_bucket = index.space.demand().is_short
-            && self.0.uploads()
+            && self.0.options.cold
             && index.going_cold().next().is_some();
         drop(index);
         !is_behind && (!awaits_bucket || len != PIECE_BYTES || self.is_cold(digest))

@@ -169,11 +169,6 @@ impl BlockMap {
         self.cold.as_ref().map(|cold| cold.encryption()).unwrap_or_default()
     }
 
-    /// Whether packs go cold now. If not, it is of no use to wait for the room that they take.
-    pub(crate) fn uploads(&self) -> bool {
-        self.options.cold && self.encryption() != ColdEncryption::Waiting
-    }
-
     pub(super) fn with_table<T>(
         &self,
         act: impl FnOnce(&dyn IndexTable) -> io::Result<T>,

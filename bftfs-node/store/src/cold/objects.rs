@@ -94,7 +94,7 @@ pub(crate) struct ColdStore {
     skipped: Option<Mutex<BTreeSet<ObjectName>>>,
     seal: Seal,
     master_key: MasterKey,
-    encryption: Mutex<ColdEncryption>,
+    encryption: ColdEncryption,
     /// The plain objects that may exist, from before their upload until their deletion.
     plain: Mutex<BTreeSet<ObjectName>>,
     lists: Disk,
@@ -130,15 +130,11 @@ impl ColdStore {
         if !options.cold || !names.listed.is_empty() {
             bucket.objects.expect_tag(&tag_name(seal.tag));
         }
-        let encryption = match (seal.encrypts, bucket.encrypt) {
-            (true, _) => ColdEncryption::On,
-            (false, true) => ColdEncryption::Waiting,
-            (false, false) => ColdEncryption::Off,
-        };
+        let encrypts = seal.encrypts || bucket.encrypt;
         let plain = names.listed.iter().chain(&names.loose).filter(|name| !name.is_encrypted);
         Ok(Some(Arc::new(Self {
             master_key: seal.master_key(),
-            encryption: Mutex::new(encryption),
+            encryption: if encrypts { ColdEncryption::On } else { ColdEncryption::Off },
             plain: Mutex::new(plain.copied().collect()),
             loose: LooseObjects::new(store.disk.sub(DIRECTORY), bucket.keep_dead),
             bucket,
@@ -163,11 +159,7 @@ impl ColdStore {
     }
 
     pub(crate) fn encryption(&self) -> ColdEncryption {
-        *self.encryption.lock()
-    }
-
-    pub(crate) fn begin_encrypting(&self) {
-        *self.encryption.lock() = ColdEncryption::On;
+        self.encryption
     }
 
     /// The number and the size of the plain objects.

@@ -2,9 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-/// The cold packs in a replica's status. Replicas of 0.3.0 leave out some fields.
+/// The cold packs in a replica's status.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
 pub struct ColdReport {
     /// The name below which this data directory keeps its objects.
     pub name: Option<String>,
@@ -32,11 +31,10 @@ pub struct ColdReport {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ColdEncryption {
-    /// In plain.
+    /// In plain. A replica of 0.5.0 may say that it waits for a level, and then uploads nothing.
     #[default]
+    #[serde(alias = "waiting")]
     Off,
-    /// Not at all: they are to be encrypted, which the level does not allow yet.
-    Waiting,
     /// Encrypted, and so for good.
     On,
 }

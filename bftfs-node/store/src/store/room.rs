@@ -45,7 +45,7 @@ impl Store {
             if shared.appender().is_unsynced() || self.has_obsolete() {
                 self.commit()?;
             }
-            let waiting = if shared.uploads() { shared.waiting_bytes() } else { 0 };
+            let waiting = if shared.options.cold { shared.waiting_bytes() } else { 0 };
             if waiting > 0 || self.has_obsolete() {
                 self.steps_without_room += 1;
                 if self.steps_without_room % 60 == 5 {
@@ -82,7 +82,7 @@ impl Store {
         while self.has_obsolete() {
             self.commit()?;
         }
-        let gets_room = shared.uploads() && shared.index().going_cold().next().is_some();
+        let gets_room = shared.options.cold && shared.index().going_cold().next().is_some();
         let has_room = gets_room || disk.has_free(options.headroom());
         if !has_room && shared.index().holds.end_transfer(u64::MAX) {
             warn!("the disk is full, so the interrupted state transfer begins anew");

@@ -91,7 +91,7 @@ impl Mover {
     }
 
     fn upload(&mut self, shared: &Shared, now: impl Fn() -> Mono) -> io::Result<bool> {
-        if !shared.uploads() || self.distrusts_until > now() {
+        if !shared.options.cold || self.distrusts_until > now() {
             return Ok(false);
         }
         let (cold, index) = (shared.cold(), shared.index());

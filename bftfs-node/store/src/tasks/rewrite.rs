@@ -32,7 +32,7 @@ impl Rewriter {
         needed_bytes: u64,
         now: Mono,
     ) -> io::Result<bool> {
-        let encrypts = shared.uploads() && shared.encryption() == ColdEncryption::On;
+        let encrypts = shared.options.cold && shared.encryption() == ColdEncryption::On;
         if !encrypts || now < self.due || shared.cold().fails(BucketCall::Put) {
             return Ok(false);
         }

@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
-use bftfs_proto::level::LEVEL;
 use bftfs_proto::message::StateRoot;
 use bftfs_proto::types::Seq;
 use bftfs_proto::{Digest, Tree, codec};
@@ -124,7 +123,7 @@ impl StorageWorld {
         };
         sessions.added.extend(blocks.into_iter().map(|(digest, bytes)| Block { digest, bytes }));
         let write = &mut |store: &mut Store| {
-            store.import(checkpoint.clone(), sessions.added.iter().cloned().map(Ok)).map(|()| LEVEL)
+            store.import(checkpoint.clone(), sessions.added.iter().cloned().map(Ok))
         };
         self.begin_anew();
         for machine in &mut self.machines {

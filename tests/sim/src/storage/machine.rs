@@ -18,8 +18,7 @@ use bftfs_proto::types::{ReplicaId, Seq};
 use bftfs_store::device::Device as _;
 use bftfs_store::disk::{Disk, IdentityFile};
 use bftfs_store::{
-    DataError, DataOptions, ENCRYPTING_FORMAT, Owner, Site, SyncPolicy, data, records,
-    remember_settings,
+    DataError, DataOptions, Owner, Site, SyncPolicy, data, records, remember_settings,
 };
 use fastrand::Rng;
 
@@ -158,9 +157,8 @@ impl Machine {
             if plan.encrypts_at(nanos) {
                 // The operator may lose the line once the directory remembers it.
                 let found = IdentityFile::read(&site.disk, &owner)?;
-                let has_line = found.format < ENCRYPTING_FORMAT || self.rng.bool();
+                let has_line = !found.seal().encrypts || self.rng.bool();
                 self.set_line(has_line);
-                data::raise_if_empty(&site, &owner, ENCRYPTING_FORMAT)?;
             }
             remember_settings(&site.disk.sub("store"), Path::new(BUCKET))?;
         }
@@ -198,7 +196,7 @@ impl Machine {
         };
         let mut host = ReplicaHost::start(setup, remains, clocks(nanos))?;
         host.policy = Some(policy);
-        self.process = Some(Process::new(host, opened, &site, runtime, owner)?);
+        self.process = Some(Process::new(host, opened, &site, runtime)?);
         self.is_overfull = false;
         Ok(())
     }

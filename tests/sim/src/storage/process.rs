@@ -15,8 +15,8 @@ use bftfs_state::OpenError;
 use bftfs_store::data::{Opened, note_promises_ended};
 use bftfs_store::disk::Disk;
 use bftfs_store::journal::{IDLE_NANOS, Journal};
-use bftfs_store::writer::{StoreWriter, WriterError};
-use bftfs_store::{Fatal, Owner, Reader, Site, StoreBlocks, records};
+use bftfs_store::writer::StoreWriter;
+use bftfs_store::{Fatal, Reader, Site, StoreBlocks, records};
 use tokio::sync::mpsc::UnboundedReceiver;
 
 use super::runtime::{Exit, SimRuntime};
@@ -67,7 +67,7 @@ pub(super) struct Process {
     tick_at: u64,
     writer: StoreWriter,
     storing: Vec<StateRoot>,
-    stored: mpsc::Receiver<Result<Seq, WriterError>>,
+    stored: mpsc::Receiver<std::io::Result<Seq>>,
     damaged: UnboundedReceiver<Digest>,
 }
 
@@ -77,7 +77,6 @@ impl Process {
         opened: Opened,
         site: &Site,
         runtime: Arc<SimRuntime>,
-        owner: Owner,
     ) -> Result<Self, Failure> {
         let Opened { journal, mut store, .. } = opened;
         let (done, stored) = mpsc::channel();
@@ -86,7 +85,7 @@ impl Process {
             blocks: store.blocks(),
             reader: store.reader(),
             damaged: store.take_damaged().expect("it is taken only here"),
-            writer: StoreWriter::start(store, site, owner, move |stored| drop(done.send(stored)))?,
+            writer: StoreWriter::start(store, site, move |stored| drop(done.send(stored)))?,
             runtime,
             deeds: Vec::new(),
             was_short: false,
@@ -177,7 +176,6 @@ impl Process {
     }
 
     fn flush(&mut self, now: Now) {
-        self.writer.follow_level(self.host.level());
         self.runtime.agree(|| self.host.collect(|_, _| {}));
         if let Some(group) = self.host.take_records() {
             (self.group, self.journal_at) = (Some(group), now.mono.0 + SYNC_NANOS);

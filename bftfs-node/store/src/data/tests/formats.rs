@@ -1,6 +1,4 @@
-//! The format of a directory follows the agreed level.
-
-use bftfs_proto::level::cluster_id;
+//! The format of a directory.
 
 use super::*;
 use crate::system::record::{self, Disks, Fate};
@@ -9,28 +7,27 @@ fn format_of(dir: &TempDir) -> u8 {
     fs::read(dir.path().join("identity")).unwrap()[8]
 }
 
+fn of_format_4() -> TempDir {
+    let dir = used();
+    let disk = site(dir.path()).disk;
+    let found = IdentityFile::read(&disk, &IDENTITY).unwrap();
+    assert_eq!(found.format, 5);
+    IdentityFile { format: 4, ..found }.write(&disk).unwrap();
+    dir
+}
+
 #[test]
-fn a_new_directory_has_the_format_of_its_first_level_or_of_its_contents() {
-    for (first, imported, format) in [(1, 1, 4), (2, 2, 4), (3, 1, 5), (2, 3, 5)] {
-        let dir = TempDir::new().unwrap();
-        let owner = Owner { cluster: cluster_id([7; 32], first), ..IDENTITY };
-        format_with(
-            &site(dir.path()),
-            &owner,
-            &options(),
-            &[],
-            Some(Fill { write: &mut |_| Ok(imported), cold: None }),
-        )
-        .unwrap();
-        drop(open(&site(dir.path()), &owner, &options()).unwrap());
-        assert_eq!(format_of(&dir), format, "level {first}, contents of level {imported}");
-        assert_eq!(open_read_only(&site(dir.path()), &owner).unwrap().format, u32::from(format));
-    }
+fn an_old_directory_keeps_its_format_until_a_replica_opens_it() {
+    let dir = of_format_4();
+    assert_eq!(open_read_only(&site(dir.path()), &IDENTITY).unwrap().format, 4);
+    assert_eq!(format_of(&dir), 4);
+    assert_eq!(open_it(&dir).unwrap().records, [vec![1]]);
+    assert_eq!(format_of(&dir), 5);
 }
 
 #[test]
 fn a_power_cut_while_the_format_rises_loses_nothing() {
-    let dir = used();
+    let dir = of_format_4();
     let mut disks = Disks::of(dir.path());
     record::start(dir.path());
     IdentityFile::raise(&site(dir.path()).disk, &IDENTITY, 5).unwrap();

@@ -3,7 +3,7 @@
 use super::*;
 use crate::encryption::STORED_UNIT_BYTES;
 use crate::layout::object::STRIDE;
-use crate::{ColdEncryption, ENCRYPTING_FORMAT, copy_pack};
+use crate::{ColdEncryption, copy_pack};
 
 type Change<'a> = &'a dyn Fn(&mut Vec<u8>);
 
@@ -63,7 +63,7 @@ fn nothing_can_be_read_in_the_bucket_and_a_read_takes_no_further_request() {
 }
 
 #[test]
-fn packs_wait_for_the_format_and_an_upload_that_began_in_plain_is_deleted() {
+fn the_settings_switch_encryption_on_and_an_upload_that_began_in_plain_is_deleted() {
     let dir = record::memory();
     let (mut rig, mut world) = ColdRig::filled(dir.path());
     rig.work();
@@ -71,13 +71,7 @@ fn packs_wait_for_the_format_and_an_upload_that_began_in_plain_is_deleted() {
     HAS_LINE.set(true);
     let mut rig = ColdRig::open(dir.path());
     rig.write(&mut world, 10..20);
-    let report = rig.settle();
-    assert_eq!((report.encryption, report.packs), (ColdEncryption::Waiting, 0));
-    assert!(report.problem.unwrap().contains("level 5") && report.waiting_bytes > 0);
-    assert_eq!((rig.readable(), report.plain_objects), ((0, 0), 0));
-    rig.store.await_room(u64::MAX).expect("no pack can make room");
-
-    rig.store.follow_format(ENCRYPTING_FORMAT);
+    assert_eq!(rig.store.format(), 6);
     let report = rig.settle();
     assert_eq!((report.encryption, report.problem), (ColdEncryption::On, None));
     assert_eq!((rig.readable(), report.plain_objects), ((7, 0), 0));
