@@ -10,7 +10,7 @@
 //! ```
 
 use std::fs::{self, File, Permissions};
-use std::io::{self, ErrorKind, Read as _, Write as _};
+use std::io::{self, Read as _, Write as _};
 use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
@@ -127,21 +127,18 @@ pub struct Held {
 }
 
 impl Held {
-    /// `None` if nobody listens, as with a replica of release 0.2.0.
-    pub fn connect(data: &Path) -> anyhow::Result<Option<Self>> {
+    /// Has the replica that runs on this directory hold its newest checkpoint.
+    pub fn connect(data: &Path) -> anyhow::Result<Self> {
         let path = data.join(NAME);
-        let unheard = [ErrorKind::NotFound, ErrorKind::ConnectionRefused];
-        let stream = match at(data, UnixStream::connect_addr) {
-            Err(error) if unheard.contains(&error.kind()) => return Ok(None),
-            other => other.with_context(|| format!("cannot connect to {}", path.display()))?,
-        };
+        let stream = at(data, UnixStream::connect_addr);
+        let stream = stream.with_context(|| format!("cannot connect to {}", path.display()))?;
         stream.set_read_timeout(Some(PATIENCE))?;
         ensure!(
             array(&stream).context(GONE)? == MAGIC,
             "the replica on {} runs another release: use its program",
             path.display()
         );
-        Ok(Some(Self { seq: u64::from_le_bytes(array(&stream).context(GONE)?), stream }))
+        Ok(Self { seq: u64::from_le_bytes(array(&stream).context(GONE)?), stream })
     }
 
     /// Reads a block and verifies it.

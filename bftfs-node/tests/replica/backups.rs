@@ -332,15 +332,8 @@ fn blocks_come_through_a_private_socket_however_long_its_path_is() {
     let mut backup = Command::new(env!("CARGO_BIN_EXE_bftfs-node"));
     backup.args(["backup", "--to"]).arg(cluster.backups()).arg("--socket").arg(status);
     backup.arg("--cluster").arg(cluster_path(cluster.dir.path())).arg("--data").arg(data);
-    let mut reads_packs = || {
-        let output = backup.env("RUST_LOG", "info").output().unwrap();
-        assert!(output.status.success(), "{output:?}");
-        String::from_utf8_lossy(&output.stderr).contains("serves no blocks")
-    };
-    assert!(!reads_packs());
-    // As with a replica of release 0.2.0.
-    fs::remove_file(socket).unwrap();
-    assert!(reads_packs());
+    let output = backup.output().unwrap();
+    assert!(output.status.success(), "{output:?}");
 }
 
 /// No client has a request for which the other replicas would give up the primary.

@@ -1,6 +1,6 @@
 //! Making a backup beside a running replica.
 
-use std::cell::{Cell, LazyCell, RefCell};
+use std::cell::{Cell, RefCell};
 use std::fs;
 use std::path::Path;
 use std::thread::sleep;
@@ -14,7 +14,7 @@ use bftfs_node_server::certified::Certified;
 use bftfs_ops::{OperatorCommand, ask};
 use bftfs_state::{Difference, Differing, Digest, Met, Side};
 use bftfs_store::disk::IdentityFile;
-use bftfs_store::{Owner, Pinned, system};
+use bftfs_store::{Owner, system};
 use bytes::Bytes;
 use indicatif::ProgressBar;
 use serde::{Deserialize, Serialize};
@@ -35,8 +35,6 @@ const POLL: Duration = Duration::from_millis(50);
 
 const STOPPED: &str = "a backup needs a running replica, because a quorum has to sign it. For a \
                        stopped one there is `bftfs-node export`, whose archive is not signed";
-const DAMAGED: &str = "the replica's store is damaged: run `bftfs-node scrub` and try again, or \
-                       make the backup beside another replica";
 
 /// Reads a block of the replica's checkpoint, and verifies it.
 pub(super) type ReadBlock<'a> = dyn Fn(&Digest) -> anyhow::Result<Bytes> + 'a;
@@ -60,10 +58,9 @@ struct Status {
     pid: u32,
     id: u32,
     diverged: bool,
-    #[serde(default)]
     recovering: bool,
     unready: Option<String>,
-    checkpoints: Option<CheckpointRequests>,
+    checkpoints: CheckpointRequests,
     certified: Option<Certified>,
 }
 
@@ -72,13 +69,6 @@ impl Status {
         let line = ask(socket, command).context(STOPPED)?;
         let other = || format!("{} is not the socket of a replica", socket.display());
         serde_json::from_str(&line).with_context(other)
-    }
-
-    fn requests(&self) -> anyhow::Result<CheckpointRequests> {
-        self.checkpoints.context(
-            "the replica runs a release without backups: restart it with this program, or stop it \
-             and use `bftfs-node export`",
-        )
     }
 }
 
@@ -91,7 +81,6 @@ pub(super) fn fresh_checkpoint(
 ) -> anyhow::Result<(Certified, Box<ReadBlock<'static>>)> {
     let start = Instant::now();
     let first = Status::ask(socket, OperatorCommand::Status)?;
-    first.requests()?;
     ensure!(
         !first.diverged && !first.recovering,
         "replica {} cannot be backed up, because {}: make the backup beside another one",
@@ -101,22 +90,23 @@ pub(super) fn fresh_checkpoint(
     let owner = Owner { cluster: file.id, replica: first.id };
     // Finds a wrong directory before the cluster has any work.
     IdentityFile::read(&system::disk(data), &owner)?;
-    let before = Status::ask(socket, OperatorCommand::Checkpoint)?.requests()?.requested;
+    let before = Status::ask(socket, OperatorCommand::Checkpoint)?.checkpoints.requested;
     let bar = ProgressBar::new_spinner().with_message("waiting for a quorum to sign a checkpoint");
     let certificate = |seq| Status::ask(socket, OperatorCommand::Certificate { seq });
     let mut least = None;
     loop {
         let status = Status::ask(socket, OperatorCommand::Status)?;
         ensure!(status.pid == first.pid, "the replica was restarted meanwhile: try again");
-        let requests = status.requests()?;
+        let requests = status.checkpoints;
         least = least.or_else(|| (requests.served > before).then_some(requests.seq));
         if let Some(least) = least
-            && let Some((seq, read)) = hold(data, &owner, least)?
-            && let Some(certified) = certificate(seq)?.certified
+            && let held = Held::connect(data)?
+            && held.seq >= least
+            && let Some(certified) = certificate(held.seq)?.certified
         {
             let unproven = || format!("{} does not prove the checkpoint", file.path.display());
             certified.check(file).with_context(unproven)?;
-            return Ok((certified, read));
+            return Ok((certified, Box::new(move |digest| held.read(digest))));
         }
         ensure!(
             start.elapsed() < patience,
@@ -128,28 +118,6 @@ pub(super) fn fresh_checkpoint(
         bar.tick();
         sleep(POLL);
     }
-}
-
-/// The newest stored checkpoint, if its batch is at least `least`.
-fn hold(
-    data: &Path,
-    owner: &Owner,
-    least: u64,
-) -> anyhow::Result<Option<(u64, Box<ReadBlock<'static>>)>> {
-    Ok(match Held::connect(data)? {
-        Some(held) if held.seq < least => None,
-        Some(held) => Some((held.seq, Box::new(move |digest| held.read(digest)))),
-        None => Pinned::open(&system::disk(data), owner, least)?
-            .map(|pinned| (pinned.seq, read_pinned(pinned))),
-    })
-}
-
-pub(super) fn read_pinned(pinned: Pinned) -> Box<ReadBlock<'static>> {
-    let blocks = LazyCell::new(|| {
-        info!("the replica serves no blocks, like release 0.2.0: indexing its packs in memory");
-        pinned.index()
-    });
-    Box::new(move |digest| blocks.read(digest).context(DAMAGED))
 }
 
 /// The newest backup that can be read. It must be of this cluster.

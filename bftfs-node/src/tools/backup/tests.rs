@@ -32,7 +32,7 @@ use bftfs_proto::types::{ClientId, ReplicaId, Seq, SessionId, Wall};
 use bftfs_proto::{Digest, Tree};
 use bftfs_state::Difference;
 use bftfs_store::system::record;
-use bftfs_store::{DataOptions, NewCheckpoint, Owner, Pinned, Store, SyncPolicy, data, system};
+use bftfs_store::{DataOptions, NewCheckpoint, Owner, Store, SyncPolicy, data};
 use tempfile::TempDir;
 
 use super::directory::Directory;
@@ -44,7 +44,7 @@ use super::prune::{Policy, prune};
 use super::restore::{Restore, Restored, restore};
 use super::series::Series;
 use super::share::Share;
-use super::take::{ReadBlock, Taken, read_pinned, take};
+use super::take::{ReadBlock, Taken, take};
 use super::verify::{Verified, verify};
 
 const BLOCK: usize = 32 << 10;
@@ -144,7 +144,7 @@ impl World {
     /// Makes a backup with all blocks in the same packs and no second files, as release 0.4.0 does.
     fn back_up_mixed(&mut self, dir: &Directory) -> String {
         let (backup, mut writer) = (self.checkpoint(), dir.writer());
-        let (packs, store) = (dir.packs(Purpose::Read).unwrap(), self.pin());
+        let (packs, store) = (dir.packs(Purpose::Read).unwrap(), self.reader());
         for block in Difference::new(None, Some(backup.root.service), |it| store(it).ok()) {
             let places = packs.places(&block.digest).unwrap();
             let mut files = places.iter().map(|place| &packs.all[place.pack].files);
@@ -204,13 +204,9 @@ impl World {
         Certified { cluster: self.file.id, root, certificate, chain }
     }
 
-    fn pin(&self) -> Box<ReadBlock<'static>> {
-        let owner = Owner { cluster: self.file.id, replica: 0 };
-        read_pinned(
-            Pinned::open(&system::disk(&self.dir.path().join("data")), &owner, self.seq)
-                .unwrap()
-                .unwrap(),
-        )
+    fn reader(&self) -> Box<ReadBlock<'static>> {
+        let reader = self.store.reader();
+        Box::new(move |digest| reader.get(digest)?.ok_or_else(|| anyhow::anyhow!("it is lost")))
     }
 
     fn backups(&self) -> PathBuf {
@@ -229,7 +225,7 @@ impl World {
 
     fn back_up(&mut self) -> Taken {
         let backup = self.checkpoint();
-        take(&self.open(&self.backups()), &backup, &self.pin(), None, Share::NONE).unwrap()
+        take(&self.open(&self.backups()), &backup, &self.reader(), None, Share::NONE).unwrap()
     }
 
     fn verify(&self, path: &Path) -> Verified {
@@ -305,28 +301,19 @@ fn a_second_backup_after_changing_a_hundredth_writes_less_than_three() {
 }
 
 #[test]
-fn a_pinned_checkpoint_outlives_its_packs() {
-    let mut world = World::new();
-    (0..100).for_each(|block| world.write(block, BLOCK));
-    let (backup, pinned) = (world.checkpoint(), world.pin());
-    for _ in 0..5 {
-        (0..100).for_each(|block| world.write(block, BLOCK));
-        world.checkpoint();
-    }
-    assert!(!world.dir.path().join("data/store/0000000001.pack").exists());
-    take(&world.open(&world.backups()), &backup, &pinned, None, Share::NONE).unwrap();
-    assert!(world.verify(&world.backups()).is_intact());
-}
-
-#[test]
 fn no_backup_is_made_of_a_damaged_store() {
     let mut world = World::new();
     world.write(0, BLOCK);
     let backup = world.checkpoint();
-    flip(&world.dir.path().join("data/store/0000000001.pack"), 1000);
     let dir = world.open(&world.backups());
-    let said = take(&dir, &backup, &world.pin(), None, Share::NONE).unwrap_err().to_string();
-    assert!(said.contains("bftfs-node scrub"), "{said}");
+    let store = world.reader();
+    let read = |digest: &Digest| {
+        let block = store(digest)?;
+        anyhow::ensure!(block.len() < BLOCK, "it is damaged");
+        Ok(block)
+    };
+    let said = take(&dir, &backup, &read, None, Share::NONE).unwrap_err().to_string();
+    assert!(said.contains("it is damaged"), "{said}");
     assert_eq!(dir.names().unwrap(), [""; 0]);
 }
 
@@ -370,7 +357,7 @@ fn damaged_and_lost_blocks_are_copied_again() {
     let backup = world.checkpoint();
     assert!(world.verify(&world.backups()).backups[0].error.is_some());
     let taken =
-        take(&world.open(&world.backups()), &backup, &world.pin(), None, Share::ALL).unwrap();
+        take(&world.open(&world.backups()), &backup, &world.reader(), None, Share::ALL).unwrap();
     assert!(taken.written_bytes < 2 * BLOCK as u64, "{taken:?}");
     let found = world.verify(&world.backups());
     assert!(!found.is_intact() && found.backups.iter().all(|found| found.error.is_none()));

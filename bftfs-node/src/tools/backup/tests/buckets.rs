@@ -264,7 +264,7 @@ fn a_bucket_gets_the_bytes_that_a_directory_gets() {
     let (bucket, home) = (Memory::new(world.pack_bytes), world.home());
     // Returns the number of reads from packs.
     let back_up = |world: &mut World| {
-        let (backup, store) = (world.checkpoint(), world.pin());
+        let (backup, store) = (world.checkpoint(), world.reader());
         let local =
             take(&world.open(&world.backups()), &backup, &store, None, Share::NONE).unwrap();
         take(&bucket.open(Access::Create).unwrap(), &backup, &store, Some(&home), Share::NONE)
@@ -302,7 +302,8 @@ fn a_pack_that_fails_for_a_while_may_have_the_only_intact_copy() {
     bytes[3 * BLOCK / 2] ^= 1;
     bucket.objects.lock().insert(old.clone(), bytes.into());
     let backup = world.checkpoint();
-    take(&bucket.open(Access::Create).unwrap(), &backup, &world.pin(), None, Share::ALL).unwrap();
+    take(&bucket.open(Access::Create).unwrap(), &backup, &world.reader(), None, Share::ALL)
+        .unwrap();
     let before = bucket.keys("packs/");
     for readable in [0, BLOCK as u64] {
         let new = bucket.contents().into_iter().find(|name| *name != old).unwrap();

@@ -38,7 +38,7 @@ fn assert_two_copies(world: &World, names: &[String]) {
 fn a_backup_replaces_a_lost_file_and_with_recheck_a_rotten_one() {
     let (mut world, names) = world();
     assert_two_copies(&world, &names);
-    let (backup, store) = (world.checkpoint(), world.pin());
+    let (backup, store) = (world.checkpoint(), world.reader());
     let back_up = |share| take(&world.open(&world.backups()), &backup, &store, None, share);
     back_up(Share::NONE).unwrap();
     let whole = record::files(&world.backups());
@@ -107,7 +107,7 @@ fn bytes_that_were_contents_get_a_second_copy_when_they_become_an_attribute() {
     let (data, home) = (bytes::Bytes::from(vec![7; 600]), world.home());
     let back_up = |world: &mut World| {
         let (backup, dir) = (world.checkpoint(), world.open(&world.backups()));
-        take(&dir, &backup, &world.pin(), Some(&home), Share::NONE).unwrap();
+        take(&dir, &backup, &world.reader(), Some(&home), Share::NONE).unwrap();
     };
     world.execute(Operation::Write { ino: FILE, offset: 0, data: data.clone(), append: false });
     back_up(&mut world);

@@ -62,7 +62,7 @@ fn interrupt(world: &World, kept: &[String], command: impl Fn(&Directory)) -> Ve
 fn an_interrupted_backup_harms_no_earlier_one() {
     for (mut world, names) in [None, Some(key(1))].map(world) {
         (0..16).for_each(|block| world.write(block, 1000));
-        let (backup, store) = (world.checkpoint(), world.pin());
+        let (backup, store) = (world.checkpoint(), world.reader());
         let back_up =
             |dir: &Directory| drop(take(dir, &backup, &store, None, Share::NONE).unwrap());
         assert_eq!(interrupt(&world, &names, back_up), [3, 4]);

@@ -22,7 +22,7 @@ impl World {
     /// Makes a backup and checks it. Returns how many blocks it has read from the replica, which
     /// fails after `most`.
     fn reads(&mut self, most: usize) -> Option<usize> {
-        let (backup, store, reads) = (self.checkpoint(), self.pin(), Cell::new(0));
+        let (backup, store, reads) = (self.checkpoint(), self.reader(), Cell::new(0));
         let read = |digest: &Digest| {
             anyhow::ensure!(reads.replace(reads.get() + 1) < most, "the replica stops");
             store(digest)
@@ -94,6 +94,6 @@ fn a_backup_is_made_although_its_catalog_cannot_be_written() {
     let mut world = large();
     let (backup, dir) = (world.checkpoint(), world.open(&world.backups()));
     let home = world.dir.path().join("data/identity/catalog");
-    take(&dir, &backup, &world.pin(), Some(&home), Share::NONE).unwrap();
+    take(&dir, &backup, &world.reader(), Some(&home), Share::NONE).unwrap();
     assert!(verify(&dir, &world.first, None).unwrap().is_intact());
 }

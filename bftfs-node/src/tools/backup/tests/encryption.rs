@@ -128,7 +128,7 @@ fn swapped_files_and_units_are_damage_that_a_recheck_repairs() {
     let found = world.verify(&world.backups());
     assert!(found.backups[0].error.is_some() && found.unchecked.is_empty(), "{found:?}");
     let backup = world.checkpoint();
-    take(&world.open(&world.backups()), &backup, &world.pin(), None, Share::ALL).unwrap();
+    take(&world.open(&world.backups()), &backup, &world.reader(), None, Share::ALL).unwrap();
     prune(&world.open(&world.backups()), &Policy { compact: true, ..Policy::default() }).unwrap();
     assert!(world.verify(&world.backups()).is_intact());
     world.restore(&world.first, false).unwrap();

@@ -71,7 +71,7 @@ fn a_changed_file_with_new_hashes_is_refused() {
             .iter_mut()
             .filter(|_| renames_state)
             .for_each(|claim| claim.state = state);
-        take(&world.open(&world.backups()), &forged, &world.pin(), None, Share::NONE).unwrap();
+        take(&world.open(&world.backups()), &forged, &world.reader(), None, Share::NONE).unwrap();
         let said = world.restore(&world.first, true).unwrap_err();
         assert!(said.contains("is not signed by a quorum"), "{said}");
         let found = world.verify(&world.backups());

@@ -11,7 +11,7 @@ fn back_up_at(world: &mut World, batch: u64) -> String {
     let mut backup = world.checkpoint();
     backup.root.seq = Seq(batch);
     backup.certificate = world.sign(&backup.root);
-    take(&world.open(&world.backups()), &backup, &world.pin(), None, Share::NONE)
+    take(&world.open(&world.backups()), &backup, &world.reader(), None, Share::NONE)
         .unwrap()
         .backup
         .name

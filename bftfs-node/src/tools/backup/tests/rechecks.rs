@@ -8,7 +8,7 @@ impl World {
     fn back_up_with_share(&mut self) -> Taken {
         let (previous, backup) = (Wall(self.time), self.checkpoint());
         let (dir, share) = (self.open(&self.backups()), Share::since(previous, backup.root.time));
-        take(&dir, &backup, &self.pin(), Some(&self.home()), share).unwrap()
+        take(&dir, &backup, &self.reader(), Some(&self.home()), share).unwrap()
     }
 
     /// Adds a backup with new contents in these blocks, and returns their pack.
@@ -24,7 +24,7 @@ impl World {
         flip(pack, at);
         let dir = self.open(&self.backups());
         let newest = dir.read(&dir.find(None).unwrap()).unwrap();
-        take(&dir, &newest, &self.pin(), Some(&self.home()), Share::NONE).unwrap();
+        take(&dir, &newest, &self.reader(), Some(&self.home()), Share::NONE).unwrap();
     }
 
     fn restorable(&self) -> Vec<bool> {
@@ -90,7 +90,7 @@ fn a_rotten_block_of_an_earlier_backup_is_reported_and_never_relied_on() {
     assert_eq!(world.restorable().last(), Some(&true));
     world.execute(put_back);
     let (backup, dir) = (world.checkpoint(), world.open(&world.backups()));
-    take(&dir, &backup, &world.pin(), Some(&world.home()), Share::NONE).unwrap();
+    take(&dir, &backup, &world.reader(), Some(&world.home()), Share::NONE).unwrap();
     drop(dir);
     assert_eq!(world.restorable(), [true; 4]);
 }
@@ -104,7 +104,7 @@ fn the_daily_backups_of_a_month_read_each_block_once() {
         let (previous, backup) = (Wall(world.time), world.checkpoint());
         let share = Share::since(previous, backup.root.time).without_least_size();
         let dir = world.open(&world.backups());
-        take(&dir, &backup, &world.pin(), Some(&world.home()), share).unwrap().rechecked
+        take(&dir, &backup, &world.reader(), Some(&world.home()), share).unwrap().rechecked
     });
     let days = Vec::from_iter(days.map(|found| found.rechecked_bytes));
     // The rest is the sentinel.

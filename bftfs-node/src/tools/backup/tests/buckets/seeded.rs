@@ -187,7 +187,7 @@ impl Run {
         let changes = self.random.usize(..12);
         self.change(changes);
         let (backup, store, recheck) =
-            (self.world.checkpoint(), self.world.pin(), self.random.bool());
+            (self.world.checkpoint(), self.world.reader(), self.random.bool());
         self.know(name_of(&backup), u32::MAX);
         let was_whole = !self.seen.contains("damage");
         println!("backup {}, recheck: {recheck}", name_of(&backup));
