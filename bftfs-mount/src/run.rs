@@ -6,7 +6,7 @@ use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, bail};
-use bftfs_client::Replicas;
+use bftfs_client::{Replicas, await_level};
 use bftfs_config::text::plain;
 use bftfs_config::{ClusterFile, Durability, Identity};
 use bftfs_fs::behind::BehindSettings;
@@ -193,6 +193,7 @@ impl Mount {
         let rescuer = self.backlog.rescuer.clone();
         self.backlog.connection.rescue_with(move |rescue| rescuer.save(rescue));
         reach(&self.client, &self.volume, cli.connect_timeout).or_status(EXIT_MOUNT)?;
+        await_level(&self.backlog.connection, cli.connect_timeout).or_status(EXIT_MOUNT)?;
         if let Some(name) = further.snapshot.as_deref() {
             show_snapshot(&self.backlog.connection, self.volume.ids(), name)
                 .or_status(EXIT_MOUNT)?;
@@ -438,8 +439,7 @@ fn show_snapshot(connection: &Connection<Replicas>, ids: &IdMap, name: &str) -> 
     let failed = || format!("cannot look for the snapshot {name:?}");
     let found = match connection.ask(Call { credentials, operation }).with_context(failed)? {
         Ok(Response::Snapshots(list)) => list.first().map(|(number, _)| *number),
-        // Below level 3 there are none.
-        Ok(_) | Err(Errno::ENOENT | Errno::EOPNOTSUPP) => None,
+        Ok(_) | Err(Errno::ENOENT) => None,
         Err(errno) => bail!("{}: {errno}", failed()),
     };
     let Some(number) = found else {

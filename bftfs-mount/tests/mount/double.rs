@@ -84,19 +84,10 @@ impl Default for Double {
 impl Double {
     /// A cluster with a capacity of `bytes`.
     pub(crate) fn with_capacity(bytes: u64) -> Self {
-        Self::with(bytes, bftfs_fs::LEVEL)
-    }
-
-    /// A cluster that still has replicas of release da18de4.
-    pub(crate) fn at_level_1() -> Self {
-        Self::with(CAPACITY.0, 1)
-    }
-
-    fn with(bytes: u64, level: u32) -> Self {
         let service = FileSystem::new(bytes, CAPACITY.1);
         let mut tree = Tree::new();
         service.genesis(&mut tree);
-        service.begin_at_level(&mut tree, level);
+        service.begin_at_level(&mut tree, bftfs_fs::LEVEL);
         Self::connect(Arc::new(Shared {
             state: Mutex::new(State { service, tree, time: 0 }),
             sessions: AtomicU64::new(0),

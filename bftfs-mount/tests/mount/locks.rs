@@ -100,26 +100,6 @@ fn every_kind_of_lock_excludes_processes_on_this_and_other_mounts(setting: Setti
 }
 
 #[test]
-fn at_level_1_a_flock_is_a_lock_of_the_whole_file() {
-    need_fuse!();
-    let double = Double::at_level_1();
-    let [here, there] = [(); 2].map(|()| Mounted::new(&double, Mode::Relatime));
-    let [mut holder, mut other] = [&here, &there].map(|mount| Locker::with(&mount.at("f")));
-    for [take, _, release] in WHOLE {
-        assert_eq!(holder.ask(take), "ok");
-        assert_eq!(other.ask("get 3 r 5 1"), "ok w 0 0 0");
-        for [try_to, wait, _] in WHOLE {
-            assert_eq!(other.ask(try_to), EAGAIN, "{take} against {try_to}");
-            other.begin(wait);
-            assert_eq!(other.answer_within(BRIEFLY), None);
-            other.send(Signal::USR1);
-            assert_eq!(other.answer(), EINTR);
-        }
-        assert_eq!(holder.ask(release), "ok");
-    }
-}
-
-#[test]
 fn a_signal_ends_the_wait_of_a_process_that_the_mount_cannot_see() {
     need_fuse!();
     let two = Two::mount(Setting::New);

@@ -80,13 +80,6 @@ fn a_temporary_file_that_got_a_name_is_like_any_other(setting: Setting) {
 }
 
 #[test]
-fn at_level_1_there_are_no_temporary_files() {
-    need_fuse!();
-    let mount = Mounted::new(&Double::at_level_1(), Mode::Relatime);
-    assert_eq!(temporary(mount.path(), OFlags::empty()).map(drop), Err(Errno::OPNOTSUPP));
-}
-
-#[test]
 fn a_temporary_file_whose_name_is_lost_is_freed() {
     need_fuse!();
     let double = Double::default();

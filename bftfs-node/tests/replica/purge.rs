@@ -87,7 +87,7 @@ fn a_backup_and_unknown_objects_are_named_and_then_the_bucket_is_purged() {
         .for_each(|n| write_file(&client, &format!("f{n}"), format!("{n:32768}").as_bytes()));
     pass_checkpoint(&cluster, &client);
     let cold = cluster.await_cold(|it| it["packs"] == 1);
-    let held = Held::connect(&cluster.data(0)).unwrap().unwrap();
+    let held = Held::connect(&cluster.data(0)).unwrap();
     unlink(&client, "small", false);
     unlink(&client, "large", false);
     let (code, left) = purge(&cluster);

@@ -19,6 +19,7 @@
 mod backend;
 mod connection;
 mod files;
+mod level;
 pub mod timer;
 mod unnested;
 
@@ -27,3 +28,4 @@ pub use bftfs_fs::{Attributes, Credentials, DirectoryEntry, Errno, FileType, Ope
 pub use backend::{Backend, Done, Replicas};
 pub use connection::{Connection, EventListener, undelegated};
 pub use files::{Cause, ConnectError, File, FileError, Files, LockMode, OpenOptions};
+pub use level::await_level;

@@ -9,7 +9,7 @@ use bftfs_client::{Cause, Errno};
 use bftfs_dev::MountMode;
 
 use super::{cause, connect, open, shared_log};
-use crate::lab::{with_cluster, with_more_options, with_options};
+use crate::lab::with_cluster;
 use crate::locker::Locker;
 use crate::timing::HUNG;
 
@@ -119,23 +119,4 @@ fn locks_are_free_when_close_or_drop_returns() {
         }
         Ok(())
     });
-}
-
-#[test]
-fn at_level_1_the_classes_conflict_but_do_not_release_each_other() {
-    let older = with_more_options("bftfs-node-byzantine", "--level 1").expect("programs");
-    with_options(
-        |options| options.programs = Some(older.path().into()),
-        |lab| {
-            let (one, two) = (open(&connect(lab)?)?, open(&connect(lab)?)?);
-            one.lock_shared()?;
-            one.lock_range(..10, Shared)?;
-            one.unlock_range(..)?;
-            assert_eq!(cause(two.lock_within(Exclusive, BRIEFLY)), TAKEN);
-            assert_eq!(cause(two.try_lock_range(20.., Exclusive)), TAKEN);
-            one.lock_range(..10, Shared)?;
-            one.close()?;
-            Ok(two.try_lock()?)
-        },
-    );
 }

@@ -17,6 +17,15 @@ pub enum ConnectError {
     /// Too few replicas answered.
     #[error("no quorum: {0}")]
     NoQuorum(Readiness),
+    /// A quorum is connected, and gave no answer.
+    #[error("cannot ask for the level of the cluster: {0}")]
+    NoAnswer(#[from] Failure),
+    /// The cluster is below this level.
+    #[error(
+        "the cluster is below level {0}: upgrade and start all of its replicas, or have its \
+         administrators run `bftfs-node admin raise-level`"
+    )]
+    Level(u32),
 }
 
 /// Why a call failed.

@@ -47,6 +47,7 @@ impl Session {
         }
         let (connection, timer) =
             (Connection::new(&client, TIMEOUT, undelegated(TIMEOUT)), Arc::default());
+        crate::await_level(&connection, TIMEOUT)?;
         keep_alive(&timer, connection.clone());
         Ok(Self { client, connection, keep_alive: Mutex::new(Some(timer)) })
     }

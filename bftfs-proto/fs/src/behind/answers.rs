@@ -11,7 +11,6 @@ use crate::operation::{Operation, Outcome, Response};
 use crate::sessions::delegation::WANTED_NANOS_MAX;
 
 use super::held::Held;
-use super::locks::without_class;
 use super::output::FileOutput;
 use super::{CachedRead, Submission, WriteBehind};
 
@@ -44,13 +43,6 @@ impl WriteBehind {
         mut submission: Submission,
         outcome: Outcome,
     ) -> Option<Outcome> {
-        if outcome == Err(Errno::EOPNOTSUPP)
-            && let Some(operation) = without_class(&submission.call.operation)
-        {
-            (submission.call.operation, self.terms.classless_at) = (operation, Some(self.now));
-            self.pass(submission);
-            return None;
-        }
         match outcome {
             // For this one it may mean that an index is being built, which has no bound.
             Err(Errno::EBUSY)

@@ -1,8 +1,8 @@
 //! Locks that this mount grants itself. The replicas' side is `sessions/locks/custody.rs`.
 //!
-//! After a few locks in a delegation the mount asks for their custody. Only replicas of level 3
-//! give it. The locks are then kept here, apart from the log and the files, which can be lost. They
-//! are handed back when the delegation ends in any way, when one must wait, and after a pause.
+//! After a few locks in a delegation the mount asks for their custody. The locks are then kept
+//! here, apart from the log and the files, which can be lost. They are handed back when the
+//! delegation ends in any way, when one must wait, and after a pause.
 //!
 //! While a custody changes hands, operations go to the replicas as ever. One that comes at the
 //! wrong moment is refused there with EBUSY, and routed again.

@@ -110,7 +110,7 @@ impl WriteBehind {
             self.wished = ino;
             self.make_way(PAUSE_NANOS);
             let files_max = self.files_max();
-            self.ask(Request::Grant, Operation::Redelegate { ino, files_max }, How::Ordered);
+            self.ask(Request::Grant, Operation::RedelegateRanges { ino, files_max }, How::Ordered);
         }
     }
 
@@ -125,19 +125,10 @@ impl WriteBehind {
     pub(super) fn on_granted(&mut self, sent_at: Mono, result: &Result<Bytes, Failure>) {
         self.wish.is_asking = false;
         let (mut held, time) = match outcome_of(result) {
-            Some(Ok(Response::Regranted { top, last, next, parent, name, time, rule })) => {
-                (Held::again(Ranges(Vec::from([(top, last)])), next, (parent, name), rule), time)
-            }
             Some(Ok(Response::RegrantedRanges { ranges, next, parent, name, time, rule }))
                 if !ranges.is_empty() =>
             {
                 (Held::again(Ranges(ranges), next, (parent, name), rule), time)
-            }
-            Some(Err(Errno::ERANGE)) if self.may_hold() && self.knocks.is_empty() => {
-                self.wish.is_asking = true;
-                let again =
-                    Operation::RedelegateRanges { ino: self.wished, files_max: self.files_max() };
-                return self.ask(Request::Grant, again, How::Ordered);
             }
             Some(Err(Errno::EAGAIN)) => return,
             Some(Err(Errno::EFBIG)) => {
@@ -195,7 +186,6 @@ impl WriteBehind {
 
     pub(super) fn on_retained(&mut self, ino: Ino, result: &Result<Bytes, Failure>) {
         let Some(Ok(Response::RetainedTop(top))) = outcome_of(result) else { return };
-        self.terms.edits_blocks = true;
         if top.is_some() {
             self.refused.insert(ino, true);
         }
@@ -283,7 +273,7 @@ impl WriteBehind {
     fn copy_blocks(&mut self, last: Ino, (of, blocks): (Ino, Range<u64>)) {
         let Some(held) = self.held.get(&last) else { return };
         let (top, first, end) = (held.top(), blocks.start, blocks.end);
-        let are_full = !self.terms.lacks_full_blocks(self.now) && held.are_full(&(of, first..end));
+        let are_full = held.are_full(&(of, first..end));
         let (form, operation) = if are_full {
             (Form::Full, Operation::FullBlocks { top, of, first, end })
         } else {
@@ -302,10 +292,6 @@ impl WriteBehind {
     ) {
         let Some(held) = self.held.get_mut(&last) else { return };
         let full = outcome_of(result).filter(|_| form == Form::Full);
-        if let Some(Err(Errno::EOPNOTSUPP)) = full {
-            self.terms.full_blocks_refused_at = Some(self.now);
-            return self.copy_blocks(last, (of, blocks));
-        }
         // A file that was removed meanwhile lacks nothing.
         if let Some(Ok(Response::Data(data))) = full {
             let bytes = data.to_bytes();

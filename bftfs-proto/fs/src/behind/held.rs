@@ -19,7 +19,7 @@ use crate::errno::Errno;
 use crate::layout::{
     self, BLOCK_BYTES, Dentry, Inode, REMOVED_BLOCKS_MAX, SUPERBLOCK_KEY, Superblock, table,
 };
-use crate::level::{self, Feature};
+use crate::level::Feature;
 use crate::operation::{Allocation, COPY_BYTES_MAX, Operation, Outcome, READ_BYTES_MAX, Rule};
 use crate::rules::Admitted;
 use crate::service::FileSystem;
@@ -33,7 +33,6 @@ use super::Submission;
 use super::absent::{ALL, Absent};
 use super::custody::CALLS;
 use super::recency::{Recency, Usage};
-use super::terms::BUDGET_LEVEL;
 
 /// There is only one session here.
 pub(super) const SESSION: SessionId = SessionId(1);
@@ -131,7 +130,7 @@ impl Held {
         // There is no room here but that of the budget.
         let service = FileSystem::new(0, 0);
         service.genesis(&mut tree);
-        service.begin_at_level(&mut tree, BUDGET_LEVEL);
+        service.begin_at_level(&mut tree, Feature::BlockEdits.level());
         swap_next_number(&mut tree, next);
         ranges.store(&mut tree);
         Self {
@@ -155,13 +154,6 @@ impl Held {
             used: Mono(0),
             settled: Mono(0),
             last_early: 0,
-        }
-    }
-
-    /// From now on it executes write-backs as replicas of level 3 do.
-    pub(super) fn edit_blocks(&mut self) {
-        if !level::has(&self.tree, Feature::BlockEdits) {
-            level::begin(&mut self.tree, Feature::BlockEdits.level(), 0);
         }
     }
 

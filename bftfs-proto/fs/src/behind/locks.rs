@@ -1,4 +1,4 @@
-//! The forms of operations on locks. Those with a class also work in a delegation, at level 2.
+//! The forms of operations on locks. Those with a class also work in a delegation.
 
 use crate::attributes::Ino;
 use crate::operation::{LockClass, LockKind, LockQuestion, Operation};
@@ -40,19 +40,6 @@ pub(super) fn with_class(operation: &Operation) -> Option<Operation> {
         Some(Operation::SetLockOf { ino, lock, wait, class })
     } else if let Operation::GetLock { ino, lock } = *operation {
         Some(Operation::GetLockOf { ino, lock, class })
-    } else {
-        None
-    }
-}
-
-/// The form for level 1 of an operation that names a class.
-pub(super) fn without_class(operation: &Operation) -> Option<Operation> {
-    if let Operation::SetLockOf { ino, lock, wait, .. } = *operation {
-        Some(Operation::SetLock { ino, lock, wait })
-    } else if let Operation::GetLockOf { ino, lock, .. } = *operation {
-        Some(Operation::GetLock { ino, lock })
-    } else if let Operation::CancelLockOf { ino, lock, .. } = *operation {
-        Some(Operation::CancelLock { ino, lock })
     } else {
         None
     }

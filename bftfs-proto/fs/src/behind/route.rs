@@ -19,11 +19,15 @@ use super::absent::ALL;
 use super::cold::Way;
 use super::credit::FILE_BYTES_MAX;
 use super::held::{Executed, Missing};
-use super::locks::{is_of_locks, locked_file, with_class, without_class};
+use super::locks::{is_of_locks, locked_file, with_class};
 use super::log::{CALL_BYTES_MAX, Entry, size_in_log};
 use super::lost::is_durable;
 use super::waits::Waiting;
 use super::{CachedRead, Request, Submission, WriteBehind};
+
+/// A holder executes no operation of a higher level. Those need what only the replicas have, such
+/// as snapshots.
+const HOLDER_LEVEL: u32 = 2;
 
 /// A delegation that has served so many changes is asked for again soon after a return.
 const WORTHWHILE_CHANGES: u64 = 64;
@@ -128,7 +132,7 @@ impl WriteBehind {
         if let Some(ino) = locked_file(&submission.call.operation) {
             return self.lock_here(last, ino, submission);
         }
-        if submission.call.operation.level() > self.terms.level {
+        if !self.terms.has_budget() || submission.call.operation.level() > HOLDER_LEVEL {
             return self.leave_to_replicas(last, submission);
         }
         let (held, mut call) = (self.held.get_mut(&last)?, submission.call.clone());
@@ -192,11 +196,7 @@ impl WriteBehind {
         }
         let (charge, left) = (charge(&call.operation, bytes), self.budget_left());
         let (mut changed, is_durable) = (changed(&mut call.operation), is_durable(&call.operation));
-        self.probe_level(&call.operation);
         let (time, held) = (self.terms.clock.time(self.now), self.held.get_mut(&last)?);
-        if self.terms.edits_blocks {
-            held.edit_blocks();
-        }
         let Executed { outcome, charge, steps, made } = if needed(&call.operation, charge) <= left {
             held.change(last, call, time, (charge, left), self.log.end() + 1)
         } else {
@@ -330,11 +330,7 @@ impl WriteBehind {
             how = How::Fenced;
         }
         let may_hold = self.terms.has_budget() && (is_ordered || self.settings.delegates);
-        let other_form = if may_hold {
-            with_class(operation)
-        } else {
-            without_class(operation).filter(|_| self.terms.lacks_classes(self.now))
-        };
+        let other_form = with_class(operation).filter(|_| may_hold);
         let encoded = match other_form {
             Some(operation) => encode_call(credentials, &operation),
             None => submission.call.encode_shared(),

@@ -1,32 +1,22 @@
 //! The terms on which a mount writes behind: the budget that the replicas gave it, and their time.
-//!
-//! Replicas of level 1 give no budget. They take a delegation away after 5 s whatever its holder
-//! does, so the mount returns each one at once.
 
 use bftfs_proto::client::{Failure, How};
 use bftfs_proto::types::{Mono, Now, Wall};
 use bytes::Bytes;
 
-use crate::attributes::{ROOT, Time};
-use crate::level::Feature;
+use crate::attributes::Time;
 use crate::operation::{Operation, Response};
 
 use super::answers::outcome_of;
 use super::{Request, WriteBehind};
 
-/// How long an answer is used, in nanoseconds. Clocks drift, and the level may rise.
+/// How long an answer is used, in nanoseconds. Clocks drift.
 const TERMS_NANOS: u64 = 30_000_000_000;
-const MANY_RUNS: usize = 64;
-/// The level that replicas have at least if they give a budget. A holder executes no operation
-/// of a higher one.
-pub(super) const BUDGET_LEVEL: u32 = Feature::Budgets.level();
 
 #[derive(Debug, Default)]
 pub(super) struct Terms {
     /// The bytes and the number of changes that may be unsent.
     budget: Option<(u64, u64)>,
-    /// The level that the replicas are known to have; 0 without a budget.
-    pub(super) level: u32,
     pub(super) clock: Clock,
     /// When the replicas were last asked, and whether they have not answered yet.
     asked: Option<Mono>,
@@ -35,27 +25,11 @@ pub(super) struct Terms {
     pub(super) short_at: Option<Mono>,
     /// A log that was given up may still reach the replicas. It must find no delegation there.
     pub(super) is_barred: bool,
-    /// When the replicas last refused a lock because it names a class.
-    pub(super) classless_at: Option<Mono>,
-    /// When they last did not know [`Operation::FullBlocks`].
-    pub(super) full_blocks_refused_at: Option<Mono>,
-    /// The replicas are known to edit each block of a write-back once.
-    pub(super) edits_blocks: bool,
-    /// When they were last asked for that.
-    probed: Option<Mono>,
 }
 
 impl Terms {
     pub(super) fn has_budget(&self) -> bool {
         self.budget.is_some()
-    }
-
-    pub(super) fn lacks_classes(&self, now: Mono) -> bool {
-        self.classless_at.is_some_and(|at| now < at.after(TERMS_NANOS))
-    }
-
-    pub(super) fn lacks_full_blocks(&self, now: Mono) -> bool {
-        self.full_blocks_refused_at.is_some_and(|at| now < at.after(TERMS_NANOS))
     }
 
     /// When the replicas were last asked. `None` while they have not answered.
@@ -119,18 +93,6 @@ impl WriteBehind {
         }
     }
 
-    /// Many runs take many steps below level 3, and so fill a log. For those it pays to find out
-    /// the level, with a question that only level 3 answers.
-    pub(super) fn probe_level(&mut self, operation: &Operation) {
-        if matches!(operation, Operation::WriteBack { runs, .. } if runs.len() >= MANY_RUNS)
-            && !self.terms.edits_blocks
-            && self.terms.probed.is_none_or(|at| at.after(TERMS_NANOS) <= self.now)
-        {
-            self.terms.probed = Some(self.now);
-            self.ask(Request::Retained(ROOT), Operation::RetainedTop { ino: ROOT }, How::Read);
-        }
-    }
-
     pub(super) fn ask_for_terms(&mut self) {
         if !self.terms.is_asking {
             (self.terms.asked, self.terms.is_asking) = (Some(self.now), true);
@@ -141,7 +103,7 @@ impl WriteBehind {
     pub(super) fn on_budget(&mut self, sent_at: Mono, result: &Result<Bytes, Failure>) {
         self.terms.is_asking = false;
         if let Some(Ok(Response::Budget { bytes, changes, time })) = outcome_of(result) {
-            (self.terms.budget, self.terms.level) = (Some((bytes, changes)), BUDGET_LEVEL);
+            self.terms.budget = Some((bytes, changes));
             self.learn_time(time, sent_at);
         }
     }

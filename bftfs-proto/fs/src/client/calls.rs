@@ -39,13 +39,9 @@ impl Default for ReadPolicy {
 }
 
 impl ReadPolicy {
-    /// How a read updates atime itself, and how an update does that follows it.
-    pub(super) fn split(self, touch: Touch) -> (Touch, Option<Touch>) {
-        if self.caches && touch != Touch::Never {
-            (Touch::Never, Some(touch))
-        } else {
-            (touch, None)
-        }
+    /// How a read updates atime itself, and whether an update follows it.
+    pub(super) fn split(self, touch: Touch) -> (Touch, bool) {
+        if self.caches && touch != Touch::Never { (Touch::Never, true) } else { (touch, false) }
     }
 
     /// How an operation is sent. Replicas do not answer a read-only request that has to update

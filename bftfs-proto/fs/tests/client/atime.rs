@@ -1,7 +1,7 @@
 //! Updates of atime that follow the reads of a client with a cache.
 
 use bftfs_fs::client::FileCall;
-use bftfs_fs::{LEVEL, Outcome, Response, Touch};
+use bftfs_fs::{Outcome, Response, Touch};
 
 use crate::rig::calls::{DONE, File, attributes, stat, write};
 use crate::rig::{Rig, SECOND, kind};
@@ -74,14 +74,12 @@ fn planned_updates_are_sent_when_somebody_asks() {
 
 #[test]
 fn an_update_follows_by_itself_unless_another_client_has_changed_the_file() {
-    for level in [1, LEVEL] {
-        let mut rig = Rig::with(level, true, false);
-        let files = ["a", "b"].map(|name| unread(&mut rig, name));
-        files.into_iter().for_each(|file| read(&mut rig, file));
-        rig.outside(write(files[1].ino, 0, "more")).unwrap();
-        rig.pass(5 * SECOND);
-        assert_eq!(files.map(|file| was_read(rig.call(1, stat(file.ino)))), [true, false]);
-    }
+    let mut rig = Rig::with(true, false);
+    let files = ["a", "b"].map(|name| unread(&mut rig, name));
+    files.into_iter().for_each(|file| read(&mut rig, file));
+    rig.outside(write(files[1].ino, 0, "more")).unwrap();
+    rig.pass(5 * SECOND);
+    assert_eq!(files.map(|file| was_read(rig.call(1, stat(file.ino)))), [true, false]);
 }
 
 #[test]

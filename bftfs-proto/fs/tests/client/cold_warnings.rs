@@ -1,7 +1,7 @@
 //! A warning of cold blocks changes what a holder sends, and nothing that programs see.
 
 use bftfs_fs::history::HistoryChange;
-use bftfs_fs::{Allocation, Attributes, Ino, LEVEL, Operation, Outcome, ROOT, Response, Touch};
+use bftfs_fs::{Allocation, Attributes, Ino, Operation, Outcome, ROOT, Response, Touch};
 use bftfs_proto::client::ClientEvent;
 use fastrand::Rng;
 
@@ -17,8 +17,8 @@ struct Holder {
 
 impl Holder {
     /// Its first file has so many blocks.
-    fn of(level: u32, blocks: u64) -> Self {
-        let mut rig = Rig::with(level, true, true);
+    fn of(blocks: u64) -> Self {
+        let mut rig = Rig::with(true, true);
         let mkdir = Operation::Mkdir { parent: ROOT, name: "top".into(), mode: 0o755 };
         let top = attributes(rig.call(0, plain(mkdir))).ino;
         let files = ["file", "other"].map(|name| rig.create(0, top, name));
@@ -99,16 +99,16 @@ fn any_change(rng: &mut Rng, [file, other]: [File; 2], blocks: u64, kinds: u8) -
 #[test]
 fn a_warned_holder_leaves_what_another_does_and_what_it_has_acknowledged() {
     for seed in 0..12 {
-        let (level, blocks) = ([LEVEL, 4, 2][seed % 3], [6, 48][seed % 2]);
+        let blocks = [6, 48][seed % 2];
         let [warned, unwarned] = [true, false].map(|is_warned| {
-            let (mut rng, mut holder) = (Rng::with_seed(seed as u64), Holder::of(level, blocks));
+            let (mut rng, mut holder) = (Rng::with_seed(seed as u64), Holder::of(blocks));
             let mut results = Vec::new();
             for step in 0..30 {
                 holder.rig.pass([0, 0, 1, 5][rng.usize(..4)] * SECOND);
                 if is_warned {
                     holder.warn("cold0");
                 }
-                if step == 5 && level >= 4 {
+                if step == 5 {
                     holder.rig.call(0, holder.files[0].sync()).unwrap();
                     let take = HistoryChange::Take { name: "first".into(), keep_secs: 3600 };
                     holder.rig.administer(Operation::ChangeHistory(take)).unwrap();

@@ -183,17 +183,6 @@ fn many_locks_go_to_the_replicas() {
 }
 
 #[test]
-fn locks_are_ordered_until_the_level_is_3() {
-    let mut rig = Rig::with(2, true, true);
-    let (_, file) = ask(&mut rig);
-    assert!(!(0..70).any(|_| is_local(&mut rig, file.lock(1))));
-    assert_eq!(rig.sent(kind!(TakeCustody)), 2);
-    rig.raise_level();
-    assert!((0..70).any(|_| is_local(&mut rig, file.lock(1))));
-    assert_eq!(rig.call(0, file.set_lock(byte(9, 2), false)), EAGAIN);
-}
-
-#[test]
 fn the_replicas_take_only_sound_locks_from_the_custodian() {
     let (mut rig, _, file) = locked();
     // The file, the first and the last byte, the sort, session, owner, process and user.

@@ -25,8 +25,8 @@ fn lock(ino: Ino) -> Operation {
 }
 
 /// The first client has a directory with the file `a`, and has asked for custody.
-fn in_use(level: u32) -> (Rig, Ino, File) {
-    let mut rig = Rig::with(level, true, true);
+fn in_use() -> (Rig, Ino, File) {
+    let mut rig = Rig::with(true, true);
     let top = attributes(rig.call(0, plain(mkdir("d")))).ino;
     let file = rig.create(0, top, "a");
     for call in [file.lock(1), file.unlock(1), file.lock(1), file.unlock(1)] {
@@ -51,25 +51,21 @@ fn second_lock(mut rig: Rig, top: Ino, guard: File) -> Outcome {
 
 #[test]
 fn the_lock_of_a_new_file_excludes_after_a_reclaim() {
-    for level in [2, 3] {
-        let (mut rig, top, _) = in_use(level);
-        let guard = rig.create(0, top, "lock");
-        assert_eq!(second_lock(rig, top, guard), EAGAIN, "level {level}");
-    }
+    let (mut rig, top, _) = in_use();
+    let guard = rig.create(0, top, "lock");
+    assert_eq!(second_lock(rig, top, guard), EAGAIN);
 }
 
 #[test]
 fn the_lock_of_a_renamed_file_excludes_after_a_reclaim() {
-    for level in [2, 3] {
-        let (mut rig, top, guard) = in_use(level);
-        rig.call(0, plain(rename(top, top))).unwrap();
-        assert_eq!(second_lock(rig, top, guard), EAGAIN, "level {level}");
-    }
+    let (mut rig, top, guard) = in_use();
+    rig.call(0, plain(rename(top, top))).unwrap();
+    assert_eq!(second_lock(rig, top, guard), EAGAIN);
 }
 
 #[test]
 fn a_lock_waits_for_a_symbolic_link_in_another_delegation() {
-    let (mut rig, _, file) = in_use(3);
+    let (mut rig, _, file) = in_use();
     let parent = attributes(rig.call(0, plain(mkdir("app")))).ino;
     let link = Operation::Symlink { parent, name: "current".into(), target: "../d".into() };
     let link = attributes(rig.call(0, plain(link))).ino;
@@ -118,15 +114,13 @@ fn a_custodian_gets_no_lock_of_a_file_that_it_never_could_lock() {
 /// The replicas count an absence from the last ordered request, to within 10 s.
 #[test]
 fn a_new_lock_has_the_time_of_a_session_before_it() {
-    for level in [2, 3] {
-        let (mut rig, _, file) = in_use(level);
-        assert_eq!(rig.call(0, RENEW), DONE);
-        for _ in 0..29 {
-            rig.pass(SECOND);
-            assert_eq!([file.unlock(1), file.lock(1)].map(|call| rig.call(0, call)), [DONE; 2]);
-        }
-        let used = rig.requests.iter().rfind(|request| !request.how.is_read()).unwrap();
-        let unused = (rig.now - used.sent_at) / SECOND;
-        assert!(unused <= 10, "level {level}: {unused} s of the session have passed");
+    let (mut rig, _, file) = in_use();
+    assert_eq!(rig.call(0, RENEW), DONE);
+    for _ in 0..29 {
+        rig.pass(SECOND);
+        assert_eq!([file.unlock(1), file.lock(1)].map(|call| rig.call(0, call)), [DONE; 2]);
     }
+    let used = rig.requests.iter().rfind(|request| !request.how.is_read()).unwrap();
+    let unused = (rig.now - used.sent_at) / SECOND;
+    assert!(unused <= 10, "{unused} s of the session have passed");
 }

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use bftfs_fs::{Allocation, Errno, Ino, LEVEL, Operation, ROOT, Response, Sought, Touch};
+use bftfs_fs::{Allocation, Errno, Ino, Operation, ROOT, Response, Sought, Touch};
 use bftfs_state::Tree;
 use bytes::Bytes;
 use fastrand::Rng;
@@ -24,8 +24,8 @@ struct Holder {
 }
 
 impl Holder {
-    fn at(level: u32, size: usize) -> Self {
-        let mut rig = Rig::with(level, true, true);
+    fn at(size: usize) -> Self {
+        let mut rig = Rig::with(true, true);
         let mkdir = Operation::Mkdir { parent: ROOT, name: "top".into(), mode: 0o755 };
         let top = attributes(rig.call(0, plain(mkdir))).ino;
         let file = rig.create(0, top, "file");
@@ -98,7 +98,7 @@ impl Holder {
 
     /// Whether the first delegation has lasted.
     fn holds(&self) -> bool {
-        self.rig.hosts[0].client.owns(self.file.ino) && self.rig.sent(kind!(Redelegate)) == 0
+        self.rig.hosts[0].client.owns(self.file.ino) && self.rig.sent(kind!(RedelegateRanges)) == 0
     }
 
     /// The offsets and lengths of the parts that a rescue would save.
@@ -116,7 +116,7 @@ impl Holder {
 
 #[test]
 fn a_file_larger_than_the_memory_is_written_and_read_in_one_delegation() {
-    let mut holder = Holder::at(LEVEL, 20 * MIB);
+    let mut holder = Holder::at(20 * MIB);
     holder.write(20 * MIB, 1);
     assert_eq!((holder.rescued(), holder.fetched()), (vec![(19 * MIB, MIB + 1)], [0, 0]));
     holder.read_all();
@@ -126,21 +126,17 @@ fn a_file_larger_than_the_memory_is_written_and_read_in_one_delegation() {
 }
 
 #[test]
-fn what_was_read_is_fetched_once_at_every_level() {
-    for level in 2..=LEVEL {
-        let mut holder = Holder::at(level, 3 * MIB);
-        holder.read_all();
-        holder.fill(0..4 * MIB);
-        holder.read_all();
-        // The first read and its guess are refused.
-        let expected = if level < 4 { [2 * MIB, 3 * STEP] } else { [0, 2 * MIB] };
-        assert_eq!((holder.fetched(), holder.holds()), (expected, true), "level {level}");
-    }
+fn what_was_read_is_fetched_once() {
+    let mut holder = Holder::at(3 * MIB);
+    holder.read_all();
+    holder.fill(0..4 * MIB);
+    holder.read_all();
+    assert_eq!((holder.fetched(), holder.holds()), ([0, 2 * MIB], true));
 }
 
 #[test]
 fn scattered_reads_do_not_end_reading_ahead() {
-    let mut holder = Holder::at(LEVEL, 20 * MIB);
+    let mut holder = Holder::at(20 * MIB);
     (6 * MIB..19 * MIB).step_by(BLOCK).rev().for_each(|at| _ = holder.start_read(at, 1));
     assert_eq!(holder.fetched(), [0, 13 * MIB]);
     let misses = holder.misses((0..6 * MIB).step_by(BLOCK));
@@ -149,14 +145,14 @@ fn scattered_reads_do_not_end_reading_ahead() {
 
 #[test]
 fn two_readers_of_one_file_both_read_ahead() {
-    let mut holder = Holder::at(LEVEL, 9 * MIB);
+    let mut holder = Holder::at(9 * MIB);
     let misses = holder.misses((0..4 * MIB).step_by(BLOCK).flat_map(|at| [at, at + 4 * MIB]));
     assert!(misses <= 12, "{misses}");
 }
 
 #[test]
 fn holes_do_not_end_reading_ahead() {
-    let mut holder = Holder::at(LEVEL, 0);
+    let mut holder = Holder::at(0);
     (0..8 * MIB).step_by(2 * BLOCK).for_each(|at| _ = holder.write(at, BLOCK));
     holder.fill(8 * MIB..9 * MIB);
     let misses = holder.misses((0..8 * MIB).step_by(BLOCK));
@@ -165,7 +161,7 @@ fn holes_do_not_end_reading_ahead() {
 
 #[test]
 fn a_copy_of_dropped_blocks_keeps_the_delegation() {
-    let mut holder = Holder::at(LEVEL, 10 * MIB);
+    let mut holder = Holder::at(10 * MIB);
     let (ino, touch) = (holder.file.ino, Touch::Never);
     holder.file = holder.rig.create(0, holder.top, "copy");
     for offset in (0..10 << 20).step_by(MIB) {
@@ -180,7 +176,7 @@ fn a_copy_of_dropped_blocks_keeps_the_delegation() {
 
 #[test]
 fn shortening_several_files_keeps_the_delegation() {
-    let mut holder = Holder::at(LEVEL, 6 * MIB);
+    let mut holder = Holder::at(6 * MIB);
     let first = holder.file.ino;
     holder.file = holder.rig.create(0, holder.top, "second");
     holder.fill(0..6 * MIB);
@@ -193,7 +189,7 @@ fn shortening_several_files_keeps_the_delegation() {
 /// Each would need a request of its own, and so would the next append to an idle log.
 #[test]
 fn short_blocks_stay() {
-    let mut holder = Holder::at(LEVEL, 0);
+    let mut holder = Holder::at(0);
     (2 * MIB..10 * MIB).step_by(2 * BLOCK).for_each(|at| _ = holder.write(at, 100));
     holder.fill(0..MIB);
     holder.write(holder.model.len(), 1);
@@ -203,7 +199,7 @@ fn short_blocks_stay() {
 
 #[test]
 fn what_is_written_after_a_truncation_does_not_count_as_read() {
-    let mut holder = Holder::at(LEVEL, 4 * MIB);
+    let mut holder = Holder::at(4 * MIB);
     holder.read_all();
     holder.rig.call(0, plain(truncate(holder.file.ino, STEP as u64))).unwrap();
     holder.fill(STEP..4 * MIB);
@@ -225,7 +221,7 @@ fn marks_that_are_gone_leave_nothing_in_the_tree() {
 
 #[test]
 fn dropped_blocks_are_sought_replaced_and_removed_without_their_bytes() {
-    let mut holder = Holder::at(LEVEL, 10 * MIB);
+    let mut holder = Holder::at(10 * MIB);
     let ino = holder.file.ino;
     holder.fill(0..2 * MIB);
     let hole = holder.rig.call(0, plain(Operation::Seek { ino, offset: 0, sought: Sought::Hole }));
@@ -240,7 +236,7 @@ fn dropped_blocks_are_sought_replaced_and_removed_without_their_bytes() {
 
 #[test]
 fn unconfirmed_blocks_stay_and_are_rescued() {
-    let mut holder = Holder::at(LEVEL, 4 * MIB);
+    let mut holder = Holder::at(4 * MIB);
     holder.rig.hold(kind!(Log));
     (0..12).for_each(|step| _ = holder.write(step * STEP, STEP));
     holder.rig.deliver(holder.rig.all_held()[0]);
@@ -250,7 +246,7 @@ fn unconfirmed_blocks_stay_and_are_rescued() {
 
 #[test]
 fn a_lost_copy_into_a_file_with_dropped_blocks_is_rescued() {
-    let mut holder = Holder::at(LEVEL, 2 * MIB);
+    let mut holder = Holder::at(2 * MIB);
     let source = holder.rig.create(0, holder.top, "source");
     holder.rig.call(0, source.write("new")).unwrap();
     holder.rig.call(0, source.sync()).unwrap();
@@ -263,7 +259,7 @@ fn a_lost_copy_into_a_file_with_dropped_blocks_is_rescued() {
 
 #[test]
 fn a_file_stays_whole_until_the_replicas_have_its_name() {
-    let mut holder = Holder::at(LEVEL, 0);
+    let mut holder = Holder::at(0);
     let (named, parent) = (holder.file, holder.top);
     let ticket = holder.rig.start_open(0, Operation::Tmpfile { parent, mode: 0o644 });
     holder.file = holder.rig.opened(0, ticket);
@@ -279,7 +275,7 @@ fn a_file_stays_whole_until_the_replicas_have_its_name() {
 
 #[test]
 fn a_late_answer_does_not_bring_back_what_was_overwritten() {
-    let mut holder = Holder::at(LEVEL, 3 * MIB);
+    let mut holder = Holder::at(3 * MIB);
     holder.rig.hold(kind!(FullBlocks));
     holder.start_read(0, 1);
     let [needed, guessed] = holder.rig.held();
@@ -292,7 +288,7 @@ fn a_late_answer_does_not_bring_back_what_was_overwritten() {
 
 #[test]
 fn a_block_that_the_replicas_cannot_read_ends_the_delegation_without_a_loss() {
-    let mut holder = Holder::at(LEVEL, 2 * MIB);
+    let mut holder = Holder::at(2 * MIB);
     holder.write(2 * MIB, 1);
     holder.rig.hold(kind!(FullBlocks | Read));
     let read = holder.start_read(STEP, 1);
@@ -304,7 +300,7 @@ fn a_block_that_the_replicas_cannot_read_ends_the_delegation_without_a_loss() {
 
 #[test]
 fn full_blocks_are_only_for_their_holder_and_only_so_many() {
-    let Holder { mut rig, top, file, .. } = Holder::at(LEVEL, STEP);
+    let Holder { mut rig, top, file, .. } = Holder::at(STEP);
     let beside = rig.make("beside");
     let mut ask = |at, of, first, end| {
         rig.call(at, plain(Operation::FullBlocks { top, of, first, end })).err()
@@ -320,7 +316,7 @@ fn full_blocks_are_only_for_their_holder_and_only_so_many() {
 #[test]
 fn random_calls_see_what_was_written() {
     for seed in 0..12 {
-        let (mut rng, mut holder) = (Rng::with_seed(seed), Holder::at(LEVEL, 3 * MIB));
+        let (mut rng, mut holder) = (Rng::with_seed(seed), Holder::at(3 * MIB));
         let ino = holder.file.ino;
         holder.rig.hold(kind!(Log | Blocks | FullBlocks));
         for _ in 0..60 {

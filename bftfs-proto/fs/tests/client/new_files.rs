@@ -4,8 +4,8 @@ use bftfs_fs::behind::Rescue;
 use bftfs_fs::client::{FileCall, OpenId};
 use bftfs_fs::history::HistoryChange;
 use bftfs_fs::{
-    Credentials, Errno, Ino, LEVEL, Operation, Outcome, ROOT, RegisteredClient, RenameMode,
-    Response, Rule, Touch,
+    Credentials, Errno, Ino, Operation, Outcome, ROOT, RegisteredClient, RenameMode, Response,
+    Rule, Touch,
 };
 use bftfs_proto::client::How;
 use bftfs_proto::types::ClientId;
@@ -72,21 +72,19 @@ fn writes_are_joined_and_read_back_and_later_ones_win() {
 
 #[test]
 fn gaps_keep_and_show_what_another_mount_wrote() {
-    for level in [1, LEVEL] {
-        let (mut rig, file) = maker(Rig::with(level, false, false), 0);
-        rig.hosts[0].policy.is_strict = true;
-        put(&mut rig, file, &[(1, "a"), (3, "b"), (5, "c"), (8, "d")]);
-        let other = rig.open(1, file.ino);
-        put(&mut rig, other, &[(0, "0"), (2, "2"), (6, "6")]);
-        let before = rig.requests.len();
-        assert_eq!(get(&mut rig, file, 0, 20), b"0a2b\0c6\0d");
-        put(&mut rig, other, &[(9, "9")]);
-        assert_eq!(get(&mut rig, file, 8, 20), b"d9");
-        assert_eq!(rig.requests[before..].iter().filter(|it| it.how != How::Read).count(), 1);
-        assert_eq!(rig.call(0, file.sync()), DONE);
-        assert_eq!((rig.contents(file.ino), rig.sent(WRITES)), ("0a2b\0c6\0d9".into(), 4 + 2));
-        assert_eq!(rig.hosts[0].client.take_written(file.ino).unwrap().1, None);
-    }
+    let (mut rig, file) = maker(Rig::with(false, false), 0);
+    rig.hosts[0].policy.is_strict = true;
+    put(&mut rig, file, &[(1, "a"), (3, "b"), (5, "c"), (8, "d")]);
+    let other = rig.open(1, file.ino);
+    put(&mut rig, other, &[(0, "0"), (2, "2"), (6, "6")]);
+    let before = rig.requests.len();
+    assert_eq!(get(&mut rig, file, 0, 20), b"0a2b\0c6\0d");
+    put(&mut rig, other, &[(9, "9")]);
+    assert_eq!(get(&mut rig, file, 8, 20), b"d9");
+    assert_eq!(rig.requests[before..].iter().filter(|it| it.how != How::Read).count(), 1);
+    assert_eq!(rig.call(0, file.sync()), DONE);
+    assert_eq!((rig.contents(file.ino), rig.sent(WRITES)), ("0a2b\0c6\0d9".into(), 4 + 2));
+    assert_eq!(rig.hosts[0].client.take_written(file.ino).unwrap().1, None);
 }
 
 #[test]
@@ -367,7 +365,7 @@ fn finish(rig: &mut Rig, at: usize, call: FileCall) -> Outcome {
 /// Two mounts work on one file. Each knows the bytes that it wrote last, or that are synced.
 fn compare_with_a_model(seed: u64) {
     let mut rng = Rng::with_seed(seed);
-    let mut rig = Rig::with(LEVEL, !seed.is_multiple_of(3), seed % 3 > 1);
+    let mut rig = Rig::with(!seed.is_multiple_of(3), seed % 3 > 1);
     for host in &mut rig.hosts {
         host.client.enable_async_write(0);
         if rng.bool() {

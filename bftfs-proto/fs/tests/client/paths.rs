@@ -2,8 +2,8 @@
 
 use bftfs_fs::client::{FileCall, OpenId, UNKNOWN_GROUPS, is_of_snapshots};
 use bftfs_fs::{
-    Attributes, Call, Credentials, Errno, Ino, LEVEL, Operation, ROOT, RegisteredClient,
-    RenameMode, Rule, SetAttributes,
+    Attributes, Call, Credentials, Errno, Ino, Operation, ROOT, RegisteredClient, RenameMode, Rule,
+    SetAttributes,
 };
 use bftfs_proto::client::How;
 use bftfs_proto::types::ClientId;
@@ -71,8 +71,8 @@ impl Rig {
 
 #[test]
 fn only_the_first_change_costs_a_request_and_stat_stays_exact() {
-    for (level, is_confined) in [(2, false), (2, true), (LEVEL, false), (LEVEL, true)] {
-        let mut rig = Rig::with(level, true, false);
+    for is_confined in [false, true] {
+        let mut rig = Rig::with(true, false);
         if is_confined {
             let rule = Some(Rule { subtree: Some(rig.directory("top")), ..Rule::default() });
             let record = RegisteredClient { rule, ..RegisteredClient::default() };
@@ -81,7 +81,7 @@ fn only_the_first_change_costs_a_request_and_stat_stays_exact() {
         let ino = rig.directory("d");
         rig.outside(create(ino, "f")).unwrap();
         for who in [root(), user(&[]), user(&[UNKNOWN_GROUPS])] {
-            assert_eq!(rig.busy(&who, "d/f", ino), 1, "{level} {is_confined} {who:?}");
+            assert_eq!(rig.busy(&who, "d/f", ino), 1, "{is_confined} {who:?}");
         }
         for exact in [stat(ino), lookup("d")] {
             rig.stir(ino);

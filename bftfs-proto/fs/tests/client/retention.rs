@@ -23,7 +23,7 @@ fn an_appender_asks_for_a_delegation_once_and_hears_of_a_refusal_at_once() {
         rig.pass(200 * MILLI);
     }
     assert_eq!(rig.call(0, file.write("forged")), Err(Errno::EPERM));
-    assert_eq!([rig.sent(kind!(Redelegate)), rig.sent(kind!(Log))], [1, 0]);
+    assert_eq!([rig.sent(kind!(RedelegateRanges)), rig.sent(kind!(Log))], [1, 0]);
 }
 
 #[test]

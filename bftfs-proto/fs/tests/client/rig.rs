@@ -93,18 +93,18 @@ pub(crate) struct Rig {
 impl Rig {
     /// Three clients without a cache.
     pub(crate) fn new() -> Self {
-        Self::with(LEVEL, false, false)
+        Self::with(false, false)
     }
 
     pub(crate) fn caching() -> Self {
-        Self::with(LEVEL, true, false)
+        Self::with(true, false)
     }
 
     pub(crate) fn writing_behind() -> Self {
-        Self::with(LEVEL, true, true)
+        Self::with(true, true)
     }
 
-    pub(crate) fn with(level: u32, caches: bool, delegates: bool) -> Self {
+    pub(crate) fn with(caches: bool, delegates: bool) -> Self {
         let service = FileSystem {
             founders: 4,
             administrators: vec![ADMIN],
@@ -112,7 +112,7 @@ impl Rig {
         };
         let mut tree = Tree::new();
         service.genesis(&mut tree);
-        service.begin_at_level(&mut tree, level);
+        service.begin_at_level(&mut tree, LEVEL);
         let (commit_nanos, patience_nanos, bytes_max) = (SECOND, 30 * SECOND, 1 << 24);
         let settings = BehindSettings { delegates, commit_nanos, patience_nanos, bytes_max };
         let policy = ReadPolicy { caches, ..ReadPolicy::default() };
@@ -417,14 +417,6 @@ impl Rig {
 
     pub(crate) fn administer(&mut self, operation: Operation) -> Outcome {
         self.order_as(ADMIN, operation)
-    }
-
-    /// All replicas get today's program.
-    pub(crate) fn raise_level(&mut self) {
-        for id in 0..4 {
-            let report = Operation::ReportLevel { level: LEVEL };
-            self.order_as(ReplicaId(id).as_client(), report).unwrap();
-        }
     }
 
     /// The replicas take a delegation away. Its holder has not heard that it was wanted.

@@ -173,13 +173,6 @@ fn no_entry_is_made_that_would_be_hidden() {
 }
 
 #[test]
-fn below_level_3_there_are_none() {
-    let mut rig = showing(Rig::with(2, true, false));
-    assert!(rig.names(0, ".snapshots").is_empty());
-    assert_eq!(rig.find(1, ".snapshots/one"), Err(Errno::ENOENT));
-}
-
-#[test]
 fn reading_ends_no_delegation_and_orders_nothing() {
     for holder in [0, 1] {
         let mut rig = showing(Rig::writing_behind());

@@ -60,7 +60,7 @@ impl HistoryLoad {
     #[must_use]
     pub fn of(seed: u64) -> Self {
         Self {
-            mixed: MixedLoad::of(seed).for_history(seed),
+            mixed: MixedLoad::of(seed).for_history(),
             calls: Calls::default(),
             own: BTreeMap::new(),
             snapshots: BTreeSet::new(),

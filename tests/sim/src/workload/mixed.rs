@@ -13,7 +13,7 @@ use bftfs_fs::{
 };
 use bftfs_proto::Tree;
 use bftfs_proto::client::How;
-use bftfs_proto::level::{LEVEL, LEVEL_MIN};
+use bftfs_proto::level::LEVEL;
 use bftfs_proto::service::{Context, Service};
 use bftfs_proto::types::{ClientId, Seq, SessionId};
 use bytes::Bytes;
@@ -57,21 +57,17 @@ impl MixedLoad {
             diaries: DiariesLoad::on(service.clone(), is_far).widened(!is_far && seed % 16 == 13),
             files: FilesLoad::beside_diaries(service.clone(), rng.u8(0..4) == 0),
             service,
-            level: rng.u32(LEVEL_MIN..=LEVEL),
+            level: rng.u32(LEVEL - 1..=LEVEL),
             write_behind,
             writers: BTreeMap::new(),
             excused: BTreeSet::new(),
         }
     }
 
-    /// The first two clients, which are correct, administer too. Few seeds begin below the present
-    /// level, and so perhaps without snapshots.
-    pub(super) fn for_history(mut self, seed: u64) -> Self {
+    /// The first two clients, which are correct, administer too.
+    pub(super) fn for_history(mut self) -> Self {
         self.service.administrators.extend([ClientId(1), ClientId(2)]);
         self.diaries = self.diaries.widened(false);
-        if !seed.is_multiple_of(8) {
-            self.level = LEVEL;
-        }
         self
     }
 
@@ -159,7 +155,6 @@ impl Workload for MixedLoad {
     }
 
     fn is_granted(&self, deed: Deed, result: &Bytes) -> Result<bool, Violation> {
-        let too_early = if self.level == LEVEL_MIN { Errno::EOPNOTSUPP } else { Errno::EAGAIN };
         match (deed, decode_outcome(result)) {
             // Adding or removing is refused the second time. Without a first, the run never ends.
             (_, Ok(Ok(_)))
@@ -168,7 +163,7 @@ impl Workload for MixedLoad {
                 Ok(Err(Errno::EINVAL)),
             ) => Ok(true),
             (Deed::SetReplica { .. }, Ok(Err(Errno::EAGAIN))) => Ok(false),
-            (Deed::RaiseLevel, Ok(Err(errno))) if errno == too_early => Ok(false),
+            (Deed::RaiseLevel, Ok(Err(Errno::EAGAIN))) => Ok(false),
             (_, outcome) => Err(format!("I13: {deed:?} is answered with {outcome:?}")),
         }
     }

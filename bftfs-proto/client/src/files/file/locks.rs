@@ -86,8 +86,7 @@ impl File {
     /// Waits for a lock of a range of bytes, as `F_OFD_SETLKW` of fcntl(2) does. It replaces what
     /// this file has locked there. A range without an end covers all that is ever appended.
     ///
-    /// These locks and those of [`Self::lock`] do not affect each other, except in a cluster of
-    /// feature level 1. There they conflict, even if one `File` asks for both.
+    /// These locks and those of [`Self::lock`] do not affect each other.
     ///
     /// # Errors
     /// EINVAL if the range is empty or has a byte beyond `i64::MAX`. EDEADLK if open files would

@@ -10,7 +10,6 @@ use bftfs_state::Tree;
 use bytes::Bytes;
 
 use crate::behind::BehindSettings;
-use crate::behind::terms::BUDGET_LEVEL;
 use crate::caching::holds;
 use crate::client::{AnswerStore, FileClient, FileOutput};
 use crate::{Call, Credentials, FileSystem, Ino, LEVEL, Operation, ROOT, Response, encode_outcome};
@@ -91,11 +90,9 @@ impl Holder {
 
 #[test]
 fn a_holder_executes_only_what_the_replicas_are_known_to_accept() {
-    let cases = [(1, false), (1, true), (BUDGET_LEVEL, false), (BUDGET_LEVEL, true)];
     for mut operation in every_operation() {
-        for (level, on_file) in cases {
+        for on_file in [false, true] {
             let mut holder = Holder::new();
-            holder.mount.behind.terms.level = level;
             let named = if on_file { holder.file } else { holder.top };
             operation.inos().for_each(|ino| *ino = named);
             if let Operation::Release { inos } | Operation::Hold { inos } = &mut operation {
@@ -110,7 +107,7 @@ fn a_holder_executes_only_what_the_replicas_are_known_to_accept() {
             let submission = behind.begin(Mono(0), 3, asked, How::Ordered);
             let outcome = behind.execute(behind.home_of(named).unwrap(), submission);
             let is_logged = holder.mount.status().unsent > before;
-            assert!(outcome.is_none() || operation.level() <= level, "{operation:?} at {level}");
+            assert!(outcome.is_none() || operation.level() <= super::HOLDER_LEVEL, "{operation:?}");
             assert!(!is_logged || operation.may_be_logged(), "{operation:?}");
             holder.mount.leave(Mono(0));
             holder.settle();

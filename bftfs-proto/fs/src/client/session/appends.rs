@@ -19,7 +19,6 @@ use crate::attributes::{Attributes, Ino, ROOT};
 use crate::call::Call;
 use crate::client::calls::{FileCall, OpenId};
 use crate::client::faults::FileFault;
-use crate::errno::Errno;
 use crate::operation::{Operation, RenameMode, Response, Touch};
 
 use super::jobs::{Job, Kind, State};
@@ -87,11 +86,10 @@ impl Step<'_> {
         }
     }
 
-    /// EOPNOTSUPP comes from a level without retention.
     pub(super) fn learn_retention(&mut self, ino: Ino, answer: &Answer) {
         self.session.end(Key::Retention(ino), 0);
         let known = &mut self.session.files.unretained;
-        if let Ok(Ok(Response::RetainedTop(None)) | Err(Errno::EOPNOTSUPP)) = answer {
+        if let Ok(Ok(Response::RetainedTop(None))) = answer {
             if known.len() >= DIRECTORIES_MAX {
                 known.pop_first();
             }

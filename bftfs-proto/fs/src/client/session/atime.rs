@@ -16,10 +16,9 @@ use bftfs_proto::client::How;
 use bytes::Bytes;
 
 use crate::attributes::{Ino, Time};
-use crate::call::{Call, Credentials};
+use crate::call::Credentials;
 use crate::client::calls::ReadPolicy;
 use crate::client::faults::FileFault;
-use crate::errno::Errno;
 use crate::operation::{Operation, Response};
 
 use super::jobs::{Job, Kind};
@@ -46,8 +45,7 @@ pub(super) struct Update {
     ino: Ino,
     /// That of the oldest read.
     number: u64,
-    /// A read that would update the time itself.
-    read: Call,
+    who: Credentials,
     /// When the file was read; once the update is planned, the ctime that it had.
     time: Time,
 }
@@ -58,9 +56,6 @@ pub(super) enum Phase {
     /// The attributes, which tell whether it is due. They are usually cached.
     Check,
     Update,
-    /// Below level 2 only a read updates the time, so the client has to compare the ctime.
-    Compare,
-    Reread,
 }
 
 impl Atimes {
@@ -73,7 +68,7 @@ impl Atimes {
 
 impl Step<'_> {
     /// A file is read without an update. Has one follow if that is due.
-    pub(super) fn note_read(&mut self, ino: Ino, who: &Credentials, read: Operation) {
+    pub(super) fn note_read(&mut self, ino: Ino, who: &Credentials) {
         if self.session.snapshots.has(ino) {
             return;
         }
@@ -83,27 +78,25 @@ impl Step<'_> {
         // Most reads end here.
         if let Some(Ok(Response::Attributes(found))) = &outcome {
             let planned = self.session.atimes.planned.get(&ino);
-            let is_planned =
-                planned.is_some_and(|it| it.time == found.ctime && it.read.credentials == *who);
+            let is_planned = planned.is_some_and(|it| it.time == found.ctime && it.who == *who);
             if is_planned || !found.is_access_due(time) {
                 return;
             }
         }
-        let update = Update { ino, number, read: call_of(who, read), time };
+        let update = Update { ino, number, who: who.clone(), time };
         self.session.order.begin(Key::Atime(ino), number);
         self.session.pending.insert(ticket, Pending::Atime(Phase::Check, update));
         self.session.work.extend(outcome.map(|outcome| Work::Answered(ticket, Ok(outcome))));
     }
 
     fn ask_for_atime(&mut self, phase: Phase, update: Update) {
-        let Update { ino, time, ref read, .. } = update;
+        let Update { ino, time, ref who, .. } = update;
         let operation = match phase {
-            Phase::Check | Phase::Compare => Operation::Getattr { ino },
+            Phase::Check => Operation::Getattr { ino },
             Phase::Update => Operation::Accessed { ino, ctime: Some(time) },
-            Phase::Reread => read.operation.clone(),
         };
         let how = ReadPolicy::default().how(&operation);
-        let call = call_of(&read.credentials, operation);
+        let call = call_of(who, operation);
         self.ask(Pending::Atime(phase, update), call, how);
     }
 
@@ -115,12 +108,6 @@ impl Step<'_> {
                 if found.is_access_due(now) && !(update.time..now).contains(&found.ctime) =>
             {
                 self.plan_atime(Update { time: found.ctime, ..update });
-            }
-            (Phase::Update, _) if *answer == Ok(Err(Errno::EOPNOTSUPP)) => {
-                self.ask_for_atime(Phase::Compare, update);
-            }
-            (Phase::Compare, Some(found)) if found.ctime == update.time => {
-                self.ask_for_atime(Phase::Reread, update);
             }
             _ => {
                 self.session.end(Key::Atime(update.ino), update.number);

@@ -219,8 +219,8 @@ impl Step<'_> {
         } else if let Operation::Readlink { ino, touch } = operation {
             let (ino, (at_once, later)) = (*ino, job.policy.split(*touch));
             *touch = at_once;
-            if let Some(touch) = later {
-                self.note_read(ino, &call.credentials, Operation::Readlink { ino, touch });
+            if later {
+                self.note_read(ino, &call.credentials);
             }
         } else if is_change(operation) {
             if let Operation::Setattr { ino, set, .. } = operation

@@ -120,8 +120,8 @@ impl Step<'_> {
             self.probe_link(&who, (ino, offset, length));
         }
         let is_unsent = self.behind.appends.has_batch(ino);
-        if let Some(touch) = later.filter(|_| length > 0 && !is_unsent) {
-            self.note_read(ino, &who, Operation::Read { ino, offset: 0, length: 1, touch });
+        if later && length > 0 && !is_unsent {
+            self.note_read(ino, &who);
         }
     }
 

@@ -9,7 +9,6 @@ mod numbers;
 mod shown;
 
 use alloc::collections::BTreeMap;
-use alloc::vec::Vec;
 use core::ops::ControlFlow::{self, Break, Continue};
 
 use bftfs_proto::client::{Failure, How};
@@ -168,10 +167,6 @@ impl Snapshots {
     fn follow(&mut self, question: Question, outcome: Outcome) -> Next {
         match (question, outcome) {
             (Question::Search(ino), Ok(_)) => Continue(Question::List(ino, Wanted::Attributes)),
-            // Below level 3 there are none.
-            (question @ (Question::List(..) | Question::Named(..)), Err(Errno::EOPNOTSUPP)) => {
-                self.follow(question, Ok(Response::Snapshots(Vec::new())))
-            }
             (Question::List(ino, wanted), Ok(Response::Snapshots(list))) => Break(match wanted {
                 Wanted::Attributes => {
                     let number = self.numbers.number((None, ino));

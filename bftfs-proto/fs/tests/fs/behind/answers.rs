@@ -25,22 +25,6 @@ pub(super) fn set_rule(host: &mut Host, client: ClientId, rule: Rule) {
 }
 
 #[test]
-fn below_level_2_no_change_is_acknowledged_before_it_is_sent() {
-    let mut world = World::new(1);
-    world.host = Host::new();
-    let top = world.make(0, mkdir(ROOT, "top", 0o755));
-    for at in 0..10 {
-        world.make(0, create(top, &format!("{at}"), 0o644));
-        assert_eq!(world.host.names(top).len(), at + 1);
-    }
-    // The directory can be delegated once the level has risen.
-    world.host = latest(world.host);
-    world.now += 31 * SECOND;
-    world.fill(top, 10..20);
-    assert!(world.unsent(0) > 0);
-}
-
-#[test]
 fn the_replicas_execute_nothing_after_a_change_that_they_refuse() {
     let mut host = latest(Host::new());
     let made =

@@ -15,8 +15,6 @@ use crate::operation::{Operation, Response, Touch, access};
 use super::LISTING_BYTES;
 
 const OWNER_READS: u16 = 0o400;
-/// Room for the entry of the directory itself.
-const SELF_BYTES: u32 = 32;
 
 const fn check_right(ino: Ino) -> Operation {
     Operation::Open { ino, mask: access::READ, truncate: false }
@@ -81,10 +79,8 @@ impl Step<'_> {
         };
         let (ino, (at_once, later)) = (handle.ino, job.policy.split(touch));
         (job.kind, job.call.credentials) = (Kind::List, handle.who.clone());
-        if let Some(touch) = later {
-            let read =
-                Operation::Readdir { ino, cookie: 0, bytes_max: SELF_BYTES, plus: false, touch };
-            self.note_read(ino, &job.call.credentials, read);
+        if later {
+            self.note_read(ino, &job.call.credentials);
         }
         job.call.operation = self.listing(&job, (ino, cookie), at_once);
         self.advance(job);
