@@ -58,7 +58,7 @@ pub(crate) fn process(mounted: &Mounted) -> Result<(PathBuf, [PathBuf; 3]), &'st
         .filter(|open| open.path().read_link().is_ok_and(|target| target == link))
         .map(|open| open.path())
         .find_map(|open| Some((open.ancestors().nth(2)?.to_owned(), read(&open, mounted.uid)?)))
-        .ok_or("its process has ended, is hidden, or is of release 0.3.0 or earlier")
+        .ok_or("its process has ended, or is hidden")
 }
 
 fn read(path: &Path, owner: u32) -> Option<[PathBuf; 3]> {

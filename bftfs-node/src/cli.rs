@@ -349,9 +349,7 @@ pub fn main() -> ExitCode {
 /// A replica never waits for its log. A tool does, as for the rest of its output.
 fn start_log(is_client: bool, serves: bool) -> std::io::Result<()> {
     let default = if is_client { "error" } else { LOG };
-    // Filters for 0.4.0 have that release's name for the server.
     let asked = std::env::var(EnvFilter::DEFAULT_ENV).ok();
-    let asked = asked.map(|it| it.replace("bftfs_node::server", "bftfs_node_server"));
     let filter = asked.and_then(|it| it.parse().ok()).unwrap_or_else(|| EnvFilter::new(default));
     let colours = stderr().is_terminal();
     let writer = if serves {

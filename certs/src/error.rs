@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 use bftfs_config::cluster_file::ClusterFileError;
 use bftfs_config::identity::IdentityError;
 use bftfs_proto::config::REPLICAS_MAX;
-use bftfs_proto::level::{LEVEL, LEVEL_MIN};
 use bftfs_proto::types::ReplicaId;
 
 use crate::DAYS_MAX;
@@ -84,9 +83,6 @@ pub enum CertsError {
     /// The system provides no random numbers.
     #[error("the system provides no random numbers: {0}")]
     Random(getrandom::Error),
-    /// A level that this program does not know.
-    #[error("a cluster begins at a level from {LEVEL_MIN} to {LEVEL}, not {0}")]
-    Level(u32),
     /// A command for one owner was given the file of a joint cluster.
     #[error(
         "{0} is of a joint cluster, which has no CA and no owner: each machine makes its own key, \
@@ -107,9 +103,6 @@ pub enum CertsError {
     /// An address that nobody can dial.
     #[error("{0} cannot be dialled: give the address at which the others reach the replica")]
     Undialable(SocketAddr),
-    /// A level that has no joint clusters, or that this program does not know.
-    #[error("a joint cluster begins at a level from 2 to {LEVEL}, not {0}")]
-    JointLevel(u32),
 }
 
 impl CertsError {

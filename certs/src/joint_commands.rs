@@ -11,7 +11,6 @@ use bftfs_config::hosts::{Host, Hosts, Place};
 use bftfs_config::identity::Certificate;
 use bftfs_config::input::{parse_count, parse_days};
 use bftfs_proto::Digest;
-use bftfs_proto::level::Feature;
 use bftfs_proto::types::ReplicaId;
 use clap::Args;
 
@@ -30,7 +29,7 @@ pub(crate) struct Machine {
     /// The directory of this machine; created if necessary
     #[arg(long, default_value = DIR)]
     pub(crate) dir: PathBuf,
-    /// Days for which programs up to 0.4.0 accept its certificates. Later ones ignore the dates
+    /// Days of validity that its certificates state. A joint cluster ignores their dates
     #[arg(long, default_value_t = 365, value_parser = parse_days)]
     pub(crate) days: u32,
 }
@@ -88,14 +87,10 @@ pub(crate) struct Found {
     #[arg(long, default_value = "16M", value_parser = parse_count)]
     inodes: u64,
     /// Maximum size of metadata: names, attributes and other records. They take up to three
-    /// times as much of each replica's disk, and with release 0.2.0 of its memory [default:
-    /// derived from capacity and inodes, 12G with their defaults; 1G below level 3]
+    /// times as much of each replica's disk [default: derived from capacity and inodes, 12G
+    /// with their defaults]
     #[arg(long, value_parser = bftfs_config::input::parse_quota)]
     memory: Option<u64>,
-    /// The level at which the cluster begins: that of the founders' oldest release, which is 2 for
-    /// 0.2.0, 3 for 0.3.0 and 4 for 0.4.0 [default: the newest]
-    #[arg(long)]
-    level: Option<u32>,
     #[command(flatten)]
     machine: Machine,
 }
@@ -104,7 +99,7 @@ impl Found {
     pub(crate) fn run(self) -> anyhow::Result<()> {
         let Machine { dir, days } = &self.machine;
         let mut founding = Founding::named(&self.name);
-        (founding.durability, founding.level) = (self.durability, self.level);
+        founding.durability = self.durability;
         (founding.capacity_bytes, founding.capacity_inodes) = (self.capacity, self.inodes);
         founding.memory_bytes = self.memory.unwrap_or_else(|| founding.metadata_bound());
         joint::found(dir, &founding, &self.members, *days).context("no cluster was founded")?;
@@ -175,16 +170,6 @@ pub(crate) fn replica(
         member.address
     );
     Ok(())
-}
-
-pub(crate) fn new_id(dir: &Path, level: Option<u32>) -> anyhow::Result<()> {
-    let first = Feature::JointClusters.level();
-    ensure!(
-        level.is_none_or(|level| level == first),
-        "with a new id, a joint cluster begins at level {first}, so that all releases compute the \
-         same id. It then rises by itself: leave out --level"
-    );
-    joint::renew_id(dir).map(drop).context("the cluster keeps its id")
 }
 
 /// The address of a replica, and its host name if it has one.

@@ -58,10 +58,10 @@ pub fn init(plan: &ClusterPlan) -> Result<ClusterFile, CertsError> {
     init_at_level(plan, LEVEL)
 }
 
-/// The same for a cluster that begins at this level, so that older programs can take part.
+/// The same for a cluster that begins at this level, as those of earlier releases did.
 ///
 /// # Errors
-/// As [`init`], or if there is no such level.
+/// As [`init`].
 pub fn init_at_level(plan: &ClusterPlan, level: u32) -> Result<ClusterFile, CertsError> {
     init_with_hosts(plan, level, &Hosts::new())
 }
@@ -123,9 +123,6 @@ fn assemble(
 }
 
 fn new_id(level: u32) -> Result<Digest, CertsError> {
-    if !(LEVEL_MIN..=LEVEL).contains(&level) {
-        return Err(CertsError::Level(level));
-    }
     Ok(cluster_id(authority::random()?, level))
 }
 
@@ -390,22 +387,9 @@ fn with_level(text: &str, id: &Digest) -> String {
 /// # Errors
 /// If the cluster file breaks a rule, or if the disk fails.
 pub fn renew_id(dir: &Path) -> Result<ClusterFile, CertsError> {
-    replace_id(dir, |before| before.max(Feature::Restores.level()))
-}
-
-/// The same for a cluster that begins at this level, so that older programs can take part.
-///
-/// # Errors
-/// As [`renew_id`], or if there is no such level.
-pub fn renew_id_at_level(dir: &Path, level: u32) -> Result<ClusterFile, CertsError> {
-    replace_id(dir, |_| level)
-}
-
-/// `level` is given the level at which the cluster began so far.
-fn replace_id(dir: &Path, level: impl FnOnce(u32) -> u32) -> Result<ClusterFile, CertsError> {
     let _lock = files::lock(dir)?;
     let mut file = load_owned(dir)?;
-    let id = new_id(level(file.level()))?;
+    let id = new_id(file.level().max(Feature::Restores.level()))?;
     let text = files::read(&file.path)?;
     files::replace_all(dir, &restoring::copies(dir, &file, &text, restoring::NewKeys::None))?;
     if file.members.generation == 0 {

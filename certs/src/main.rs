@@ -14,7 +14,7 @@ use bftfs_certs::restoring::NewKeys;
 use bftfs_certs::{
     ClusterPlan, Subject, add_client, check_renewed, cluster_path, finish_new_ca,
     former_cluster_path, init_with_hosts, leaf_paths, make_client, metadata_bound, new_ca, renew,
-    renew_id, renew_id_at_level, replace_key, replace_replica, subjects,
+    renew_id, replace_key, replace_replica, subjects,
 };
 use bftfs_config::cluster_file::{ClusterFile, Durability};
 use bftfs_config::dir_option;
@@ -83,13 +83,10 @@ enum Command {
         #[arg(long, default_value = "16M", value_parser = parse_count)]
         inodes: u64,
         /// Maximum size of metadata: names, attributes and other records. They take up to three
-        /// times as much of each replica's disk, and with release 0.2.0 of its memory [default:
-        /// derived from capacity and inodes, 12G with their defaults; 1G below level 3]
+        /// times as much of each replica's disk [default: derived from capacity and inodes, 12G
+        /// with their defaults]
         #[arg(long, value_parser = bftfs_config::input::parse_quota)]
         memory: Option<u64>,
-        /// The level at which the cluster begins. Programs of a lower one cannot take part
-        #[arg(long, default_value_t = LEVEL)]
-        level: u32,
     },
     /// Add a client to a cluster of one owner, also while it runs. Give --unlisted or --yes
     Client {
@@ -167,10 +164,6 @@ enum Command {
         /// The directory of the cluster's owner, or of this machine in a joint cluster
         #[arg(long, default_value = joint_commands::DIR)]
         dir: PathBuf,
-        /// The level at which the cluster begins. Programs of a lower one cannot take part
-        /// [default: as before, and at least 2; always 2 for a joint cluster]
-        #[arg(long)]
-        level: Option<u32>,
     },
     /// Give a client's machine the cluster file of its restored cluster, and keep its own entry.
     /// `bftfs-mount -o restored=FILE` does the same, and mounts
@@ -259,7 +252,6 @@ fn run_other(command: Command) -> anyhow::Result<()> {
             capacity,
             inodes,
             memory,
-            level,
         } => {
             let plan = ClusterPlan {
                 dir,
@@ -274,7 +266,7 @@ fn run_other(command: Command) -> anyhow::Result<()> {
                 capacity_inodes: inodes,
                 memory_bytes: memory.unwrap_or_else(|| metadata_bound(capacity, inodes)),
             };
-            let file = init_with_hosts(&plan, level, &names(&hosts, replicas));
+            let file = init_with_hosts(&plan, LEVEL, &names(&hosts, replicas));
             let file = file.context("no cluster was created")?;
             println!("created {}", plan.dir.display());
             show(&plan.dir, &file);
@@ -298,7 +290,7 @@ fn run_other(command: Command) -> anyhow::Result<()> {
             new_replica(&dir, days, next_address(address.as_ref(), replica), ReplicaId(replica))?;
         }
         Command::PrepareRestore(prepare) => prepare.run()?,
-        Command::NewId { dir, level } => new_id(&dir, level)?,
+        Command::NewId { dir } => new_id(&dir)?,
         Command::Follow { dir, fingerprint, restart, file } => {
             follow(&dir, &file, fingerprint.as_deref())?;
             restart_units(&restart)?;
@@ -319,14 +311,13 @@ fn unlisted(dir: &Path, days: u32, name: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn new_id(dir: &Path, level: Option<u32>) -> anyhow::Result<()> {
+fn new_id(dir: &Path) -> anyhow::Result<()> {
     let before = ClusterFile::load(&cluster_path(dir))?;
     let more = if before.is_joint() {
-        joint_commands::new_id(dir, level)?;
+        bftfs_certs::joint::renew_id(dir).context("the cluster keeps its id")?;
         "\nEvery organisation runs this command once: each time gives another id"
     } else {
-        let file = level.map_or_else(|| renew_id(dir), |level| renew_id_at_level(dir, level));
-        file.context("the cluster keeps its id")?;
+        renew_id(dir).context("the cluster keeps its id")?;
         "\nWithout a backup: move the data away, and run bftfs-node format [--import ARCHIVE]"
     };
     let former = former_cluster_path(dir, &before.id).display().to_string();

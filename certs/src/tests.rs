@@ -136,13 +136,8 @@ fn a_new_cluster_begins_at_the_newest_level_unless_told_otherwise() {
         let text = std::fs::read_to_string(cluster_path(dir.path())).unwrap();
         text.lines().filter(|line| line.starts_with("level")).collect::<String>()
     };
-    for level in [0, LEVEL + 1] {
-        assert!(matches!(init_at_level(&plan(dir.path()), level), Err(CertsError::Level(_))));
-    }
     let newest = (LEVEL, format!("level = {LEVEL}"));
     assert_eq!((init(&plan(dir.path())).unwrap().level(), levels()), newest);
-    assert_eq!((renew_id_at_level(dir.path(), 1).unwrap().level(), levels()), (1, String::new()));
-    assert_eq!((renew_id_at_level(dir.path(), LEVEL).unwrap().level(), levels()), newest);
     assert_eq!((renew_id(dir.path()).unwrap().level(), levels()), newest);
 }
 

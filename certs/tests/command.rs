@@ -47,13 +47,12 @@ fn the_directory_and_the_usual_port_need_not_be_given() {
 }
 
 #[test]
-fn the_bound_on_metadata_follows_the_capacity_from_level_3_on() {
+fn the_bound_on_metadata_follows_the_capacity() {
     for (options, gibibytes) in [
         ("init", 12),
         ("init --capacity 100T --inodes 128M", 464),
         ("init --capacity 200M", 1),
         ("init --inodes 9223372036854775807", 128),
-        ("init --capacity 100T --level 2", 1),
         ("init --capacity 100T --memory 2G", 2),
     ] {
         let dir = tempfile::tempdir().unwrap();
@@ -158,17 +157,4 @@ fn a_listed_client_gets_no_id_that_an_unlisted_one_may_have() {
     done(dir.path(), &["client", "carol", "--unlisted"]);
     std::fs::remove_dir_all(dir.path().join("client-carol")).unwrap();
     assert!(done(dir.path(), &["client", "dave", "--yes"]).starts_with("added client 6 "));
-}
-
-#[test]
-fn a_new_id_keeps_the_first_level_unless_that_has_no_restores() {
-    for (before, after) in [("1", "2"), ("2", "2"), ("3", "3")] {
-        let place = tempfile::tempdir().unwrap();
-        let dir = place.path().join("ca");
-        done(&dir, &["init", "--level", before]);
-        done(&dir, &["new-id"]);
-        assert!(done(&dir, &["show"]).contains(&format!("begins at level {after}")), "{before}");
-        done(&dir, &["new-id", "--level", "3"]);
-        assert!(done(&dir, &["show"]).contains("begins at level 3"));
-    }
 }

@@ -264,7 +264,7 @@ tests:
           - exp_labels: {severity: warning, directory: /a, client: "2", resource: bytes}
             exp_annotations:
               summary: Client 2 runs out of bytes in /a
-  # Views change at a because its cluster is slow, and at b for other reasons. c runs 0.3.0.
+  # Views change at a because its cluster is slow, and at b for other reasons.
   - interval: 1m
     input_series:
       - series: bftfs_view_changes_total{instance="a", job="bftfs-node"}
@@ -277,8 +277,6 @@ tests:
         values: 0+1x10
       - series: bftfs_slow_views_total{instance="b", job="bftfs-node", primary="0"}
         values: 0x10
-      - series: bftfs_view_changes_total{instance="c", job="bftfs-node"}
-        values: 0+1x10
     alert_rule_test:
       - eval_time: 10m
         alertname: BftfsViewsChange
@@ -286,9 +284,6 @@ tests:
           - exp_labels: {severity: warning, instance: b, job: bftfs-node}
             exp_annotations:
               summary: The replica at b left several views within ten minutes
-          - exp_labels: {severity: warning, instance: c, job: bftfs-node}
-            exp_annotations:
-              summary: The replica at c left several views within ten minutes
   # Client 7 keeps delaying others, in two ways. Client 8 has just been named.
   - interval: 1m
     input_series:
@@ -330,6 +325,10 @@ tests:
         values: 100x20
       - series: bftfs_capacity_used{instance="a", job="bftfs-node", resource="inodes"}
         values: 90x20
+      - series: bftfs_capacity_reserved{instance="a", job="bftfs-node", resource="bytes"}
+        values: 0x20
+      - series: bftfs_capacity_reserved{instance="a", job="bftfs-node", resource="inodes"}
+        values: 0x20
     alert_rule_test:
       - eval_time: 20m
         alertname: BftfsBucketFails

@@ -138,11 +138,10 @@ groups:
         annotations:
           summary: The mount at {{ $labels.instance }} does not answer
       - alert: BftfsViewsChange
-        # A slow cluster tries other primaries by design. Releases up to 0.3.0 have no slow views.
+        # A slow cluster tries other primaries by design.
         expr: >-
-          (increase(bftfs_view_changes_total[10m])
-          - sum without (primary) (increase(bftfs_slow_views_total[10m]))
-          or increase(bftfs_view_changes_total[10m])) > 3
+          increase(bftfs_view_changes_total[10m])
+          - sum without (primary) (increase(bftfs_slow_views_total[10m])) > 3
         labels: {severity: warning}
         annotations:
           summary: The replica at {{ $labels.instance }} left several views within ten minutes
@@ -173,10 +172,9 @@ groups:
         annotations:
           summary: The disk of the replica at {{ $labels.instance }} will soon be full
       - alert: BftfsCapacityNearlyUsed
-        # Replicas up to 0.3.0 report nothing as reserved.
         expr: >-
-          max by (job, resource) ((bftfs_capacity_used + bftfs_capacity_reserved
-          or bftfs_capacity_used) / bftfs_capacity_limit) >= 0.9
+          max by (job, resource) ((bftfs_capacity_used + bftfs_capacity_reserved)
+          / bftfs_capacity_limit) >= 0.9
         for: 5m
         labels: {severity: warning}
         annotations:

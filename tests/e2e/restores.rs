@@ -595,12 +595,13 @@ fn daily_receipts_are_refused_where_a_change_can_keep_its_ctime() -> Result<()> 
     let older = find("bftfs-node-byzantine")?;
     run(&format!(
         r#"
-        certs ca init --replicas 1 --port $PORT --level 3
+        certs ca init --replicas 1 --port $PORT
+        sed -Ei '/^id = /s/."$/3"/; s/^level = .*/level = 3/' ca/cluster.toml
         r=ca/replica-0 a=ca/client-admin; node $r format
         {older:?} run --level 3 $(of $r replica) --data $r/data &>>log & pids+=($!)
         admin $a snapshot schedule day --every 1y --keep 1y
         until admin $a snapshot list | grep day-; do sleep 0.1; done
-        fails 'level 4' admin $a receipt day / --each --latest 1 --out r
+        fails 'level is too low' admin $a receipt day / --each --latest 1 --out r
         "#
     ))
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use bftfs_dev::{MountMode, wait_until};
+use bftfs_proto::level::LEVEL;
 use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::Errno;
 use tempfile::TempDir;
@@ -26,7 +27,7 @@ fn release(level: u32) -> Result<TempDir> {
 
 #[test]
 fn newer_replicas_work_beside_older_ones() {
-    let (older, newer) = (release(1).expect("programs"), release(2).expect("programs"));
+    let (older, newer) = (release(LEVEL).expect("programs"), release(LEVEL + 1).expect("programs"));
     with_options(
         |options| options.programs = Some(older.path().into()),
         |lab| {

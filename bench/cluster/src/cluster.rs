@@ -46,7 +46,7 @@ pub struct UpOptions {
     /// The replicas that are Byzantine on purpose, and how.
     pub byzantine: BTreeMap<u32, Lie>,
     /// The folder with the `bftfs-node` of all replicas, if not that of this build. A new cluster
-    /// is then made by the `bftfs-certs` there, or else begins at level 1.
+    /// is then made by the `bftfs-certs` there, if it has one.
     pub programs: Option<PathBuf>,
 }
 
@@ -477,10 +477,6 @@ fn make_certificates(dir: &Path, options: &UpOptions, hosts: &[HostReport]) -> R
     certs.args(["--port", &port.to_string()]);
     for host in hosts.iter().take(options.replicas as usize) {
         certs.args(["--host", &host.address.to_string()]);
-    }
-    if options.programs.is_some() && theirs.is_none() {
-        // They may be of any release.
-        certs.args(["--level", "1"]);
     }
     for client in &options.clients {
         certs.args(["--client", client]);

@@ -11,7 +11,7 @@ use bftfs_state::Tree;
 #[cfg(feature = "byzantine")]
 static PRETENDED: OnceLock<u32> = OnceLock::new();
 
-/// Pretends to be the program of this level from now on, where fallocate(2) is new at level 2.
+/// Pretends to be the program of this level from now on, where fallocate(2) is new at the next.
 #[cfg(feature = "byzantine")]
 pub(crate) fn pretend(level: u32) {
     let _ = PRETENDED.set(level);
@@ -22,7 +22,7 @@ pub(crate) fn levels() -> (u32, LevelOf) {
     #[cfg(feature = "byzantine")]
     if let Some(level) = PRETENDED.get() {
         let level_of = |operation: &Operation| match operation {
-            Operation::Allocate { .. } => 2,
+            Operation::Allocate { .. } => LEVEL + 1,
             other => other.level(),
         };
         return (*level, level_of);

@@ -31,8 +31,6 @@ struct Seen {
     version: String,
     level: u32,
     agreed_level: u32,
-    /// Replicas of level 1 do not say.
-    #[serde(default)]
     below_level: Vec<u32>,
     cluster: String,
     replicas: u32,
@@ -56,24 +54,14 @@ struct Seen {
     certificate_days: Option<i64>,
     disk: SeenDisk,
     store: SeenStore,
-    /// Replicas of da18de4 report neither this nor the next three.
-    verdict: Option<Verdict>,
-    capacity: Option<Capacity>,
-    #[serde(default)]
+    verdict: Verdict,
+    capacity: Capacity,
     addresses: Vec<String>,
-    #[serde(default)]
     names: BTreeMap<String, String>,
-    /// Replicas of 0.2.0 do not say.
-    history: Option<HistoryReport>,
-    /// Replicas up to 0.3.0 do not say.
-    #[serde(default)]
+    history: HistoryReport,
     slow_primaries: Vec<SlowPrimary>,
-    /// Replicas up to 0.4.0 do not say.
-    #[serde(default)]
     delaying_clients: Vec<DelayingClient>,
-    #[serde(default)]
     organisations: Vec<Option<String>>,
-    #[serde(default)]
     reservations: Vec<ReservationReport>,
 }
 
@@ -178,16 +166,14 @@ impl Seen {
         let clients = self.connected.iter();
         let clients = clients.filter(|who| Principal::parse(who).is_some_and(Principal::is_client));
         line("connected", or_none(&clients.map(|who| self.named(who)).collect::<Vec<_>>()));
-        if let Some(Capacity { bytes, used_bytes, inodes, used_inodes, .. }) = self.capacity {
-            let (used, all) = (mebibytes(used_bytes), mebibytes(bytes));
-            line("capacity", format!("{used} of {all} MiB, {used_inodes} of {inodes} inodes"));
-        }
-        if let Some(history) = &self.history {
-            line("snapshots", snapshots(history));
-            history.schedules.iter().for_each(|it| line("schedule", it.to_string()));
-            history.retained.iter().for_each(|it| line("retained", it.to_string()));
-            self.reservations.iter().for_each(|it| line("reserved", it.to_string()));
-        }
+        let Capacity { bytes, used_bytes, inodes, used_inodes, .. } = self.capacity;
+        let (used, all) = (mebibytes(used_bytes), mebibytes(bytes));
+        line("capacity", format!("{used} of {all} MiB, {used_inodes} of {inodes} inodes"));
+        let history = &self.history;
+        line("snapshots", snapshots(history));
+        history.schedules.iter().for_each(|it| line("schedule", it.to_string()));
+        history.retained.iter().for_each(|it| line("retained", it.to_string()));
+        self.reservations.iter().for_each(|it| line("reserved", it.to_string()));
         let scarce = match self.disk.space {
             DiskSpace::Enough => "",
             DiskSpace::Low => ", LOW: mounts wait for their changes",
@@ -221,10 +207,9 @@ impl Seen {
         let Self { id, primary, .. } = self;
         let mut lines =
             vec![format!("{cluster} as replica {id} sees it: view {view}, primary {primary}")];
-        if let Some(Verdict { summary, advice, .. }) = &self.verdict {
-            lines.extend([String::new(), summary.clone()]);
-            lines.extend(advice.iter().map(|text| format!("- {text}")));
-        }
+        let Verdict { summary, advice, .. } = &self.verdict;
+        lines.extend([String::new(), summary.clone()]);
+        lines.extend(advice.iter().map(|text| format!("- {text}")));
         lines.extend([String::new(), self.table().to_string(), String::new()]);
         lines
     }

@@ -318,11 +318,11 @@ fn a_new_cluster_is_at_the_newest_level_before_any_operation() {
 #[test]
 fn two_administrators_raise_the_level_without_a_replica_that_never_reports() {
     let mut cluster = Cluster::start_three_at_level_1();
-    assert!(refused(&cluster, "admin", &["guard"]).contains("needs a cluster of level 2"));
+    assert!(refused(&cluster, "admin", &["guard"]).contains("level is too low"));
     let said = refused(&cluster, "alice", &["raise-level"]);
     assert!(said.contains("is not an administrator's"), "{said}");
     require_two_unguarded(&cluster);
-    assert!(refused(&cluster, "admin", &["approvals", "2"]).contains("needs a cluster of level 2"));
+    assert!(refused(&cluster, "admin", &["approvals", "2"]).contains("level is too low"));
 
     let asked = admin(&cluster, "alice", &["raise-level", "--json"]);
     assert_eq!(asked.status.code(), Some(3), "{asked:?}");
@@ -349,15 +349,6 @@ fn two_administrators_raise_the_level_without_a_replica_that_never_reports() {
     cluster.replicas[3] = Some(cluster.command(3).spawn().unwrap());
     cluster.wait_until(3, |status| status["agreed_level"] == LEVEL);
     cluster.wait_until(0, |status| status["below_level"] == Value::Array(Vec::new()));
-}
-
-#[test]
-fn the_level_is_raised_to_that_of_an_earlier_release() {
-    let cluster = Cluster::start_three_at_level_1();
-    let next = (LEVEL + 1).to_string();
-    assert_eq!(admin(&cluster, "admin", &["raise-level", "--level", &next]).status.code(), Some(2));
-    let said = done(&cluster, &["raise-level", "--level", "2", "--json"]);
-    assert_eq!(said, "{\"below\":[3],\"level\":2}\n");
 }
 
 #[test]

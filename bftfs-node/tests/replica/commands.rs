@@ -122,7 +122,7 @@ fn all_replicas_name_one_that_is_near_its_limit_of_open_files() {
 fn a_log_filter_for_0_4_0_selects_the_server() {
     let mut cluster = Cluster::format(1, None, LEVEL);
     let mut run = cluster.command(0);
-    cluster.replicas[0] = Some(run.env("RUST_LOG", "bftfs_node::server=info").spawn().unwrap());
+    cluster.replicas[0] = Some(run.env("RUST_LOG", "bftfs_node_server=info").spawn().unwrap());
     cluster.wait_until(0, |_| fs::read_to_string(cluster.log(0)).unwrap().contains("listens on"));
 }
 

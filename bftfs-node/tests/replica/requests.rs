@@ -92,19 +92,6 @@ fn a_new_administrator_is_approved_last_and_a_refusal_stops_no_other() {
 }
 
 #[test]
-fn below_level_4_the_replaced_request_is_named() {
-    let cluster = Cluster::start_three_at_level_1();
-    run(&cluster, "admin", "raise-level --level 3", 0);
-    let cluster = &with_approvals(cluster);
-    has(&run(cluster, "alice", "retain audit --for 7y", 1).1, &["level 4", "--append-only=false"]);
-    run(cluster, "alice", "snapshot schedule hourly --every 1h --keep 2d", 3);
-    let (said, warned) = run(cluster, "alice", "retain audit --for 7y --append-only=false", 3);
-    has(&warned, &["only one at a time", "\"hourly\""]);
-    run(cluster, "admin", "retain other --for 7y --append-only=false", 3);
-    has(&run(cluster, "admin", suggested(&said), 0).1, &["even an approval", "/other"]);
-}
-
-#[test]
 fn a_likely_slip_is_named_with_a_command_that_undoes_it() {
     let cluster = &Cluster::start(1);
     let slip = |line: &str| {

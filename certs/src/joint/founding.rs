@@ -7,7 +7,7 @@ use bftfs_config::cluster_file::{ClientMember, ClusterFile, Durability, ReplicaM
 use bftfs_config::hosts::{Hosts, Place};
 use bftfs_proto::Digest;
 use bftfs_proto::config::REPLICAS_MAX;
-use bftfs_proto::level::{Feature, LEVEL, joint_id_at_level};
+use bftfs_proto::level::{LEVEL, joint_id_at_level};
 use bftfs_proto::members::Members;
 use bftfs_proto::types::{ClientId, Principal, ReplicaId};
 
@@ -32,8 +32,8 @@ pub struct Founding {
     pub capacity_inodes: u64,
     /// Maximum size of names, attributes and other records, in bytes.
     pub memory_bytes: u64,
-    /// The level at which it begins. Programs of a lower one cannot take part. If `None`, that of
-    /// the cluster file which the directory has already, or else the newest.
+    /// The level at which it begins. If `None`, that of the cluster file which the directory has
+    /// already, or else the newest.
     pub level: Option<u32>,
 }
 
@@ -177,9 +177,6 @@ fn assemble(dir: &Path, founding: &Founding, all: &[Founder]) -> Result<ClusterF
         return Err(CertsError::Capacity);
     }
     let level = founding.first_level(dir);
-    if !Feature::JointClusters.holds_at(level) || level > LEVEL {
-        return Err(CertsError::JointLevel(level));
-    }
     let replica = |it: &Founder| ReplicaMember { address: it.address, key: it.replica };
     let client =
         |it: &Founder| ClientMember { name: it.name.clone(), key: it.administrator, admin: true };

@@ -290,23 +290,14 @@ fn a_founder_signs_its_host_name_and_every_later_file_has_it() {
 }
 
 #[test]
-fn founders_choose_the_first_level_and_a_new_id_has_level_2() {
+fn a_cluster_begins_at_the_newest_level_and_a_new_id_has_level_2() {
     let all = Founders::new();
     let files = NAMES.map(|name| all.file(name));
-    let at = |level: &str| [&files[..], &["--level".into(), level.into()]].concat();
-    for level in ["0", "1", &(LEVEL + 1).to_string()] {
-        refused(&all.dir("east"), &found(&at(level)), &format!("at a level from 2 to {LEVEL}"));
+    for name in ["east", "west"] {
+        all.found(name, &files);
+        assert_eq!(all.cluster(name).memory_bytes, Some(12 << 30));
+        assert!(done(&all.dir(name), &["show"]).contains(&format!("begins at level {LEVEL}")));
+        done(&all.dir(name), &["new-id"]);
     }
-    let (older, newest) = (all.found("east", &at("2")), all.found("west", &files));
-    assert_eq!(["east", "west"].map(|name| all.cluster(name).level()), [2, LEVEL]);
-    let bounds = ["east", "west"].map(|name| all.cluster(name).memory_bytes);
-    assert_eq!(bounds, [Some(1 << 30), Some(12 << 30)]);
-    assert_ne!(older, newest, "founders notice that they differ");
-    assert_eq!(all.found("east", &files), older, "a repetition keeps the level");
-    assert!(done(&all.dir("west"), &["show"]).contains(&format!("begins at level {LEVEL}")));
-
-    refused(&all.dir("west"), &["new-id", "--level", "3"], "leave out --level");
-    done(&all.dir("west"), &["new-id"]);
-    done(&all.dir("east"), &["new-id", "--level", "2"]);
     assert_eq!(["east", "west"].map(|name| all.cluster(name).level()), [2, 2]);
 }

@@ -11,8 +11,7 @@ use super::report::{Agreed, StatusReport};
 use crate::reservations::ReservationReport;
 
 /// Reasons for a suspicion. Their counters begin at zero, or `increase` would miss the first one.
-/// Only releases up to 0.3.0 count `Unfair`.
-const REASONS: [&str; 6] = ["Absent", "Clock", "Overdue", "Rejected", "Slow", "Unfair"];
+const REASONS: [&str; 5] = ["Absent", "Clock", "Overdue", "Rejected", "Slow"];
 
 /// Its place in the agreement.
 pub(super) fn replica(report: &StatusReport, metrics: &mut Metrics) {

@@ -20,6 +20,10 @@ use bftfs_net::ClientHandle;
 use bftfs_proto::client::Failure;
 use bftfs_proto::types::ClientId;
 
+/// For EOPNOTSUPP.
+pub(crate) const TOO_EARLY: &str = "the cluster's level is too low for this: upgrade and start the \
+                                    replicas that `bftfs-node status` names, or run `bftfs-node \
+                                    admin raise-level`";
 pub(crate) const NO_ADMINISTRATOR: &str = "this certificate is not an administrator's. The first \
                                            administrators are the clients with `admin = true` in \
                                            the original cluster file; they can appoint others";

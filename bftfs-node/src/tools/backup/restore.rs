@@ -125,11 +125,11 @@ pub(super) fn restore(
         backup.cluster,
         former_cluster_path(&paths.cluster.with_file_name(""), &backup.cluster).display()
     );
-    // Programs of that level would forget the approvals.
+    // That level would forget the approvals.
     ensure!(
         Feature::Restores.holds_at(member.file.level()),
         "a cluster that begins at level {LEVEL_MIN} cannot be restored from a backup: run \
-         `bftfs-certs new-id` of this release again, without `--level`"
+         `bftfs-certs new-id` of this release again"
     );
     // Their administrators have nothing in common.
     ensure!(

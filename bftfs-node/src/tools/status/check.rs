@@ -78,9 +78,7 @@ fn examine(socket: &Path) -> Finding {
             };
         }
     };
-    let Some(Verdict { health, summary, advice, .. }) = verdict else {
-        return only(State::Unknown, format!("replica {id} is too old to give a verdict"));
-    };
+    let Verdict { health, summary, advice, .. } = verdict;
     let state = match health {
         Health::Good => State::Ok,
         Health::Warning => State::Warning,

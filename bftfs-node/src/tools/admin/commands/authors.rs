@@ -10,6 +10,7 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 
 use crate::tools::admin::connection::Session;
+use crate::tools::admin::connection::TOO_EARLY;
 use crate::tools::admin::connection::clients::KnownClient;
 use crate::tools::admin::connection::past::{Past, refuse_link};
 use crate::tools::admin::connection::walk::{Tree, Visit, Walk};
@@ -116,10 +117,7 @@ fn find_authored(
     snapshot: Option<&str>,
 ) -> anyhow::Result<(Option<u64>, Attributes)> {
     let (history, quoted) = (session.history()?, quoted_path(path));
-    ensure!(
-        session.retention()?.is_some(),
-        "authors need a cluster of level 4: upgrade the replicas that `bftfs-node status` names"
-    );
+    ensure!(session.retention()?.is_some(), TOO_EARLY);
     let number = |name| Past::named(session, &history, name).map(|it| it.snapshot.number);
     let snapshot = snapshot.map(number).transpose()?;
     let mut names = path.split(|&byte| byte == b'/').map(Bytes::copy_from_slice);

@@ -110,13 +110,12 @@ fn change(session: &Session, change: &Operation) -> anyhow::Result<Outcome> {
         Err(errno) => return Ok(Err(errno)),
         Ok(response) => response,
     };
-    let waits = matches!(response, Response::Requested { .. });
     let unknown = |error: &anyhow::Error| {
         eprintln!("warning: cannot tell whether this has ended other requests: {error:#}");
     };
     let look = || {
         let after = session.requests().inspect_err(unknown)?;
-        name_ended(session, &others, &after, waits).unwrap_or_else(|error| unknown(&error));
+        name_ended(session, &others, &after).unwrap_or_else(|error| unknown(&error));
         anyhow::Ok(after)
     };
     let Response::Requested { asked, needed } = response else {
@@ -196,13 +195,8 @@ fn withdraw_corrected(session: &Session, corrected: &[&AdminRequest]) -> anyhow:
     Ok(())
 }
 
-/// Names those of some requests that have just ended, beside a change that `waits` or is made.
-fn name_ended(
-    session: &Session,
-    some: &[&AdminRequest],
-    now: &Requests,
-    waits: bool,
-) -> anyhow::Result<()> {
+/// Names those of some requests that have just ended.
+fn name_ended(session: &Session, some: &[&AdminRequest], now: &Requests) -> anyhow::Result<()> {
     let gone: Vec<_> = some.iter().copied().filter(|it| !now.waiting.contains(it)).collect();
     if gone.is_empty() {
         return Ok(());
@@ -213,12 +207,6 @@ fn name_ended(
             Some(ended) => ended.reason().1,
             // Another command has made or withdrawn it.
             None if now.allows_several => continue,
-            None if waits && request.administrator == session.id => {
-                "below level 4, an administrator has only one at a time"
-            }
-            None if request.administrator == session.id => {
-                "below level 4, even an approval replaces it"
-            }
             None => "it ended with this change, or at the same moment",
         };
         let (name, what) = (review.name(request.administrator), review.summary(&request.change));

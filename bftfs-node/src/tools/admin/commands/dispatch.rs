@@ -86,22 +86,15 @@ enum Command {
     },
     /// Withdraw what you asked for last, or other requests of yours
     Withdraw(approvals::Withdraw),
-    /// Have approvals also cover the access of clients and the capacity. Below level 4, this also
-    /// starts `log`. A joint cluster is guarded from its beginning, and any other by `approvals 2`
-    /// too. This cannot be undone
+    /// Have approvals also cover the access of clients and the capacity. A joint cluster is
+    /// guarded from its beginning, and any other by `approvals 2` too. This cannot be undone
     Guard,
-    /// List the latest changes, with who asked for and who approved each. Below level 4, only a
-    /// guarded cluster has them, and without restores and snapshots for up to 30 days
+    /// List the latest changes, with who asked for and who approved each
     Log,
     /// Raise the cluster to the level of this program, although up to f replicas have not reported
     /// it. One that still runs an older program then counts as faulty: stop it first. When all have
     /// reported a level, the cluster rises to it by itself
-    RaiseLevel {
-        /// A lower level than that of this program, if more replicas have reported that
-        #[arg(long, default_value_t = LEVEL)]
-        #[arg(value_parser = clap::value_parser!(u32).range(2..=i64::from(LEVEL)))]
-        level: u32,
-    },
+    RaiseLevel,
     /// Show the capacity of the file system and its use, or change it. Options that are not given
     /// stay unchanged; bytes and inodes are never set below what is in use or reserved
     Capacity {
@@ -178,7 +171,7 @@ pub(crate) fn run(admin: Admin) -> anyhow::Result<ExitCode> {
         Command::Guard => guard::guard(session),
         Command::Log => guard::show_log(session, json),
         Command::Withdraw(which) => approvals::withdraw(session, &which),
-        Command::RaiseLevel { level } => level::raise_level(session, level, json),
+        Command::RaiseLevel => level::raise_level(session, LEVEL, json),
         Command::Capacity { bytes, inodes, memory } => capacity(session, bytes, inodes, memory),
         Command::Snapshot { command } => history::snapshot(session, command, json),
         Command::Receipt(receipt) => receipt::receipt(session, &receipt, json),

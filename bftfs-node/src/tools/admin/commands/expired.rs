@@ -12,10 +12,9 @@ use clap::Args;
 use serde_json::json;
 
 use super::{arguments, retention};
-use crate::tools::admin::connection::Session;
 use crate::tools::admin::connection::past::{UNEXPECTED, directory};
 use crate::tools::admin::connection::walk::PATH_BYTES_MAX;
-use crate::tools::admin::wording::history::NEEDS_LEVEL_5;
+use crate::tools::admin::connection::{Session, TOO_EARLY};
 use crate::tools::{progress::progress_names, text::shown};
 
 #[derive(Args)]
@@ -51,7 +50,7 @@ pub(super) fn expired(session: &Session, options: &Expired, as_json: bool) -> an
                 open.pop();
                 continue;
             }
-            Err(Errno::EOPNOTSUPP) => bail!(NEEDS_LEVEL_5),
+            Err(Errno::EOPNOTSUPP) => bail!(TOO_EARLY),
             Err(Errno::EACCES) => bail!("this needs an administrator whose rule lets it be root"),
             Err(errno) => bail!("cannot search {quoted}: {errno}"),
             Ok(_) => bail!(UNEXPECTED),

@@ -10,10 +10,9 @@ use serde_json::{Value, json};
 use super::change::{request, review};
 use super::clients::write_client;
 use crate::tools::admin::connection::Session;
+use crate::tools::admin::connection::TOO_EARLY;
 use crate::tools::admin::connection::clients::OPERATORS;
 use crate::tools::admin::wording::review::{GUARDED, describe_among};
-
-const TOO_EARLY: &str = "this needs a cluster of level 2: see `bftfs-node status`";
 
 pub(super) fn is_restore(change: &Operation) -> bool {
     matches!(change, Operation::ChangeHistory(HistoryChange::Restored { .. }))

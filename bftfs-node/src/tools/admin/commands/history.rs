@@ -23,8 +23,7 @@ const WAITING: &str = "waiting for the replicas; if room is short, mounts first 
                        their delegations";
 const ALONE: &str = "warning: one administrator alone can remove snapshots and end retention. To \
                      prevent that, appoint another and run `bftfs-node admin approvals 2`";
-/// How long a snapshot waits for mounts. Those of earlier releases never answer, but by default
-/// they have sent their changes by then.
+/// How long a snapshot waits for mounts.
 const GATHERING: Duration = Duration::from_secs(3);
 const POLL: Duration = Duration::from_millis(20);
 
@@ -60,8 +59,7 @@ pub(super) fn gather(session: &Session) -> anyhow::Result<()> {
         if began.elapsed() >= GATHERING {
             eprintln!(
                 "warning: {mounts} of the mounts did not answer within {GATHERING:?}, so the \
-                 snapshot may lack what was not fsynced there. They are slow, cut off, or of \
-                 release 0.3.0 or earlier"
+                 snapshot may lack what was not fsynced there. They are slow or cut off"
             );
             break;
         }

@@ -23,10 +23,6 @@ pub(super) fn retain(session: &Session, retain: Retain) -> anyhow::Result<()> {
     let change = match (append_only.or_else(|| is_new.then_some(true)), grace.map(|grace| grace.0))
     {
         (None, None) => HistoryChange::Retain { name, period_secs, owner },
-        // Below level 4 no directory is append-only, and the replicas know no options.
-        (Some(false), None) if session.retention()?.is_none() => {
-            HistoryChange::Retain { name, period_secs, owner }
-        }
         (is_append_only, grace_secs) => {
             HistoryChange::RetainWith { name, period_secs, owner, is_append_only, grace_secs }
         }

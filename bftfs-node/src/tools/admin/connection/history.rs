@@ -7,10 +7,7 @@ use bftfs_fs::history::{
 use bftfs_fs::{Errno, Ino, Operation, Outcome, Response};
 use bytes::Bytes;
 
-use super::{NO_ADMINISTRATOR, Session};
-
-const TOO_EARLY: &str = "snapshots and retained directories need a cluster of level 3: upgrade the \
-                         replicas that `bftfs-node status` names";
+use super::{NO_ADMINISTRATOR, Session, TOO_EARLY};
 
 impl Session {
     pub(crate) fn history(&self) -> anyhow::Result<History> {

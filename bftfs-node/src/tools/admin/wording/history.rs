@@ -12,13 +12,11 @@ use bftfs_node_server::period::{HistoryPeriod, date};
 use bftfs_node_server::reservations::{payer, size};
 use bftfs_proto::types::{ClientId, Wall};
 
+use crate::tools::admin::connection::TOO_EARLY;
+
 pub(crate) const SEE_LIST: &str = "see `bftfs-node admin snapshot list`";
 const SEE_RETAINED: &str = "see `bftfs-node admin retained`";
 const SEE_RESERVED: &str = "see `bftfs-node admin reservations`";
-pub(crate) const NEEDS_LEVEL_5: &str =
-    "this needs a cluster of level 5: upgrade the replicas that `bftfs-node status` names";
-const TOO_EARLY: &str = "--append-only, --grace, holds and erasure need a cluster of level 4: \
-                         upgrade the replicas that `bftfs-node status` names";
 
 /// Says what an administrator approves. `before` is what it changes, which the log does not know.
 pub(crate) fn describe(change: &HistoryChange, before: Option<&History>) -> String {
@@ -148,9 +146,6 @@ pub(crate) fn refusal(change: &HistoryChange, errno: Errno, before: &History, mo
         (HistoryChange::Unschedule { name }, Errno::ENOENT) => {
             format!("there is no schedule {name:?}: {SEE_LIST}")
         }
-        (HistoryChange::Close { .. }, Errno::EOPNOTSUPP) => {
-            format!("{NEEDS_LEVEL_5}, or use `hold`")
-        }
         (
             HistoryChange::Hold { path }
             | HistoryChange::Close { path }
@@ -180,7 +175,7 @@ fn refused_retention(path: &str, errno: Errno) -> String {
         Errno::ERANGE => format!(
             "there can be {RETAINED_MAX} retained directories: use a subdirectory of one for {path}"
         ),
-        Errno::EOPNOTSUPP => format!("{TOO_EARLY}, or give --append-only=false and no --grace"),
+        Errno::EOPNOTSUPP => TOO_EARLY.into(),
         Errno::ENAMETOOLONG => format!("the name {path} is too long: choose a shorter one"),
         Errno::ENOSPC => format!("there is no room for {path}: see `bftfs-node admin capacity`"),
         _ => format!("cannot retain {path}: {errno}"),
@@ -228,9 +223,7 @@ fn reservation(name: &[u8], client: Option<ClientId>, balance: Option<Balance>) 
 fn refused_reservation(name: &[u8], client: Option<ClientId>, errno: Errno) -> String {
     let (path, payer) = (quoted_path(name), payer(client));
     match errno {
-        Errno::EOPNOTSUPP => "reservations need a cluster of level 4: upgrade the replicas that \
-                              `bftfs-node status` names"
-            .into(),
+        Errno::EOPNOTSUPP => TOO_EARLY.into(),
         Errno::ENOENT => {
             format!("{path} is no retained directory: see `bftfs-node admin retained`")
         }

@@ -18,6 +18,7 @@ use bytes::Bytes;
 use super::reading::Refused;
 use super::{MODE, Receipt, STATEMENT, cannot_write, publish, shown_path};
 use crate::tools::admin::commands::diff::{compare, has_same_contents, is_restored_between};
+use crate::tools::admin::connection::TOO_EARLY;
 use crate::tools::admin::connection::past::{Names, Past, directory};
 use crate::tools::admin::connection::walk::{PATH_BYTES_MAX, Tree, Visit, Walk};
 use crate::tools::admin::wording::runs::exact_date;
@@ -153,7 +154,7 @@ impl Each<'_> {
     fn base(&self) -> anyhow::Result<Option<Past<'_>>> {
         let Some(age) = self.age else { return Ok(None) };
         let session = self.past.session;
-        ensure!(session.retention()?.is_some(), "--each with --latest needs a cluster of level 4");
+        ensure!(session.retention()?.is_some(), TOO_EARLY);
         let has_all = |it: &&SnapshotInfo| {
             let (list, head) = (self.list(ALL, it), [self.head(it), vec![0]].concat());
             list.join("done").exists()
