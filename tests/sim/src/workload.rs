@@ -13,7 +13,7 @@ use bftfs_host::HostedService;
 use bftfs_proto::Tree;
 use bftfs_proto::auth::PublicKey;
 use bftfs_proto::client::How;
-use bftfs_proto::level::LEVEL_MIN;
+use bftfs_proto::level::LEVEL;
 use bftfs_proto::types::{ClientId, ReplicaId};
 use bytes::Bytes;
 use fastrand::Rng;
@@ -145,7 +145,7 @@ pub trait Workload {
 
     /// The level at which the cluster begins.
     fn level(&self) -> u32 {
-        LEVEL_MIN
+        LEVEL
     }
 
     /// Whether replicas run the policy of a node, and report to the file service.

@@ -43,7 +43,7 @@ impl Reference {
         }
         let mut left: Vec<_> = self.history.periods.keys().map(|top| (*top, false)).collect();
         while let Some((ino, has_new_path)) = left.pop() {
-            let (has_grace, client, level) = (self.has_grace(ino), self.caller.0, self.level);
+            let (has_grace, client) = (self.has_grace(ino), self.caller.0);
             let file = self.at(ino);
             let new = std::mem::replace(&mut file.authors.next_cookie, file.next_cookie);
             left.extend(file.names.iter().map(|(at, it)| (it.1, has_new_path || *at >= new)));
@@ -53,9 +53,9 @@ impl Reference {
                     && first_written(operation).is_some_and(|it| it.0.0 == ino && it.1 < before);
             let is_new = has_new_path && file.stat.btime == at.now;
             let stamp = |start, is_made| (start, is_made, client, at.who.uid, at.now);
-            if level >= 4 && (is_new || has_grace && (has_new_path || is_rewritten)) {
+            if is_new || has_grace && (has_new_path || is_rewritten) {
                 file.authors.stamps = vec![stamp(0, true)];
-            } else if level >= 4 && file.size > before {
+            } else if file.size > before {
                 file.authors.stamps.push(stamp(before, false));
             }
         }

@@ -84,7 +84,7 @@ impl Reference {
     }
 
     pub(crate) fn may_open(&self, ino: Ino, mask: u8) -> Result<(), Errno> {
-        if self.level < 4 || mask & 2 == 0 || self.file(ino)?.stat.kind != FileType::Regular {
+        if mask & 2 == 0 || self.file(ino)?.stat.kind != FileType::Regular {
             return Ok(());
         }
         self.may_change_from(ino, u64::MAX)?;
@@ -101,7 +101,7 @@ impl Reference {
         let file = self.file(ino)?;
         let (before, after) = (file.size.saturating_sub(file.held()), size.saturating_sub(held));
         self.when_retained(ino.0, after > before && after > 1 << 30 && self.options(ino.0).0)?;
-        self.room((self.level >= 4 && size > file.size && self.top(ino.0).is_some()).into(), 0)
+        self.room((size > file.size && self.top(ino.0).is_some()).into(), 0)
     }
 
     /// The directory, the last name and the file of a path.

@@ -104,7 +104,6 @@ pub struct Reference {
     full: bool,
     /// Whether disks are nearly full, so that contents may not even be replaced.
     scarce: bool,
-    level: u32,
     /// The client and the session of the present operation.
     caller: (u32, u64),
     numbers: numbers::Numbers,
@@ -179,7 +178,6 @@ impl Reference {
             inodes_max,
             full: false,
             scarce: false,
-            level: 1,
             caller: (0, 0),
             numbers: numbers::Numbers::default(),
             kept: BTreeSet::new(),
@@ -192,12 +190,6 @@ impl Reference {
         let at = Circumstances { who: &root, session: 0, now: Time::default() };
         new.add_file(at, FileType::Directory, mode, 0, 1);
         new
-    }
-
-    /// Sets the level of the cluster, which is 1 at first. Above that, the model does not know that
-    /// every change moves the clock of files in limbo, so its tests must be shorter than 90 steps.
-    pub fn set_level(&mut self, level: u32) {
-        self.level = level;
     }
 
     /// Sets the client of the following operations. Only retained directories ask for it.
@@ -345,7 +337,7 @@ impl Reference {
             mode &= !0o2000;
         }
         let may_be_delegated = kind == FileType::Directory && self.top(dir).is_none();
-        let ino = self.numbers.take(dir, self.level >= 2 && may_be_delegated);
+        let ino = self.numbers.take(dir, may_be_delegated);
         let (uid, now) = (at.who.uid, at.now);
         let times = (now, now, now, now);
         let (atime, mtime, ctime, btime) = times;
@@ -476,7 +468,7 @@ impl Reference {
         }
         self.movable(at.who, ino, from, to)?;
         let whiteout = mode == RenameMode::Whiteout;
-        let inherited = if whiteout && self.level >= 2 { self.whiteout_bytes(at, from) } else { 0 };
+        let inherited = if whiteout { self.whiteout_bytes(at, from) } else { 0 };
         let mut needed = None;
         match target {
             Some(other) if mode == RenameMode::Exchange => self.movable(at.who, other, to, from)?,

@@ -1,4 +1,7 @@
 //! Files without a name that another session may have open.
+//!
+//! The model does not know that every change moves their clock. So a test with subscribers must be
+//! shorter than 90 steps.
 
 use std::collections::BTreeMap;
 
@@ -50,9 +53,8 @@ impl Reference {
     }
 
     pub(crate) fn subscribe(&mut self, at: Circumstances<'_>, seen: u64) -> Response {
-        let step_max = if self.level >= 2 { 1 } else { 30 };
         let limbo = &mut self.limbo;
-        limbo.clock += (at.now.sec - limbo.moved).min(step_max);
+        limbo.clock += (at.now.sec - limbo.moved).min(1);
         limbo.moved = at.now.sec;
         let heard = limbo.heard.entry(at.session).or_default();
         *heard = (seen.min(limbo.last).max(heard.0), limbo.clock);

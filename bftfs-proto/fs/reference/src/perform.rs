@@ -16,7 +16,6 @@ impl Reference {
     /// The model has neither limits on the size of calls nor a registry of clients. Its snapshots
     /// take no room, and it has no schedules.
     pub fn perform(&mut self, at: Circumstances<'_>, operation: &Operation) -> Outcome {
-        when(Errno::EOPNOTSUPP, operation.level() > self.level)?;
         self.caller.1 = at.session;
         self.end_graces(at.now);
         let outcome = self.charged(operation, |model| model.dispatch(at, operation));
@@ -183,7 +182,7 @@ impl Reference {
     }
 
     fn statfs(&self) -> Response {
-        let (bytes, inodes) = if self.level >= 5 { self.reserved_for_others() } else { (0, 0) };
+        let (bytes, inodes) = self.reserved_for_others();
         Response::Statistics(Statistics {
             capacity_bytes: self.bytes_max,
             used_bytes: self.used() + bytes,

@@ -20,11 +20,10 @@ use std::collections::BTreeMap;
 use bftfs_fs::behind::{BehindSettings, Rescue};
 use bftfs_fs::client::{AnswerStore, FileClient, FileOutput};
 use bftfs_fs::{
-    Call, Credentials, DiskSpace, Errno, FileSystem, Ino, LEVEL, Operation, Outcome, ROOT,
-    Response, Touch, encode_outcome, nudged_delegation,
+    Call, Credentials, DiskSpace, Errno, FileSystem, Ino, Operation, Outcome, ROOT, Response,
+    Touch, encode_outcome, nudged_delegation,
 };
 use bftfs_proto::client::{ClientEvent, Failure, How};
-use bftfs_proto::service::Service;
 use bftfs_proto::types::{Mono, Now, ReplicaId, SessionId, Wall};
 use bytes::Bytes;
 
@@ -71,12 +70,6 @@ struct World {
     received: usize,
 }
 
-/// Brings a new file system to the level at which mounts write behind.
-fn latest(mut host: Host) -> Host {
-    host.service.begin_at_level(&mut host.tree, LEVEL);
-    host
-}
-
 impl World {
     fn new(mounts: u64) -> Self {
         Self::with_memory(mounts, 1 << 20)
@@ -96,7 +89,7 @@ impl World {
         };
         let mounts = (1..=mounts).map(mount).collect();
         Self {
-            host: latest(Host::new()),
+            host: Host::new(),
             mounts,
             now: 0,
             tickets: 0,
@@ -485,7 +478,7 @@ fn a_quorum_of_replicas_reclaims_what_a_silent_mount_holds() {
 #[test]
 fn without_room_for_what_is_not_sent_there_are_no_delegations() {
     let mut world = World::new(1);
-    world.host = latest(Host::with(FileSystem::new(64 << 20, 1 << 20)));
+    world.host = Host::with(FileSystem::new(64 << 20, 1 << 20));
     let top = world.make(0, mkdir(ROOT, "top", 0o755));
     world.make(0, create(top, "file", 0o644));
     assert_eq!(world.mounts[0].client.status(), bftfs_fs::behind::BehindStatus::default());

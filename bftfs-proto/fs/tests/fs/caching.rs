@@ -354,7 +354,6 @@ fn a_listing_of_a_confined_root_by_its_real_number_leaves_no_stale_attributes() 
 #[test]
 fn its_own_update_of_atime_leaves_a_mount_what_it_knows() {
     let mut host = Host::new();
-    host.service.begin_at_level(&mut host.tree, bftfs_fs::LEVEL);
     let dir = host.make(mkdir(ROOT, "d", 0o755)).ino;
     let ino = host.make(create(dir, "f", 0o644)).ino;
     let call = |operation| Call { credentials: root(), operation }.encode();
@@ -378,7 +377,6 @@ fn its_own_update_of_atime_leaves_a_mount_what_it_knows() {
 #[test]
 fn the_delegation_of_a_new_directory_ends_what_its_maker_knows_of_it() {
     let mut host = Host::new();
-    host.service.begin_at_level(&mut host.tree, bftfs_fs::LEVEL);
     let call = |operation| Call { credentials: root(), operation }.encode();
     let (make, mut cache) = (call(mkdir(ROOT, "d", 0o755)), Cache::default());
     host.tree.objects();

@@ -4,7 +4,6 @@ use bftfs_fs::{
     Capacity, DiskSpace, Errno, FileSystem, Ino, Operation, Outcome, ROOT, Response,
     WRITE_BYTES_MAX, reported_disk,
 };
-use bftfs_proto::service::Service as _;
 use bftfs_proto::types::{ReplicaId, SessionId};
 use bftfs_state::Part;
 use bytes::Bytes;
@@ -183,8 +182,8 @@ fn contents_are_refused_while_a_correct_replica_reports_a_nearly_full_disk() {
 #[test]
 fn from_level_3_a_replica_that_stopped_with_a_full_disk_still_counts() {
     for level in [2, 3] {
-        let mut host = Host::with(FileSystem { founders: 4, ..FileSystem::new(1 << 40, 1 << 20) });
-        host.service.begin_at_level(&mut host.tree, level);
+        let mut host = Host::with(FileSystem { founders: 4, ..FileSystem::new(1 << 40, 1 << 20) })
+            .at_level(level);
         let ino = host.make(create(ROOT, "f", 0o644)).ino;
         let refusal = |host: &mut Host| host.root(write(ino, 0, "text")).err();
         report(&mut host, 0, 70, DiskSpace::Low);

@@ -26,7 +26,6 @@ fn set(ino: Ino, lock: Lock, class: LockClass, wait: bool) -> Operation {
 
 fn host() -> (Host, Ino) {
     let mut host = Host::new();
-    host.service.begin_at_level(&mut host.tree, LEVEL);
     let ino = host.make(create(ROOT, "f", 0o644)).ino;
     (host, ino)
 }

@@ -115,8 +115,7 @@ fn holes_are_zeros_and_take_no_space() {
 #[test]
 fn a_write_back_takes_a_step_for_each_run_below_level_3_and_then_for_each_block() {
     let steps = |level, count: u32| {
-        let mut host = Host::new();
-        host.service.begin_at_level(&mut host.tree, level);
+        let mut host = Host::new().at_level(level);
         let ino = host.make(create(ROOT, "a", 0o644)).ino;
         // The first block ends early, and the second is a hole.
         host.make(write(ino, 0, vec![b'.'; 20_000]));

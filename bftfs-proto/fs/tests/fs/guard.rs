@@ -15,9 +15,7 @@ use super::harness::*;
 pub(crate) fn owned(replicas: u32) -> Host {
     let (founders, administrators) = (replicas as usize, (1..=replicas).map(ClientId).collect());
     let plain = FileSystem::new(1 << 40, 1 << 20);
-    let mut host = Host::with(FileSystem { founders, administrators, ..plain });
-    host.service.begin_at_level(&mut host.tree, LEVEL);
-    host
+    Host::with(FileSystem { founders, administrators, ..plain })
 }
 
 pub(crate) fn joint(replicas: u32) -> Host {

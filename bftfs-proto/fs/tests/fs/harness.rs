@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bftfs_fs::{
-    Attributes, Call, Credentials, DirectoryEntry, Effect, Errno, FileSystem, FileType, Ino,
+    Attributes, Call, Credentials, DirectoryEntry, Effect, Errno, FileSystem, FileType, Ino, LEVEL,
     OPERATION_STEPS_MAX, Operation, Outcome, RenameMode, Response, SetAttributes, Statistics, Time,
     Touch, XattrMode, check, decode_outcome,
 };
@@ -75,13 +75,22 @@ impl Host {
     }
 
     pub(crate) fn with(service: FileSystem) -> Self {
-        let mut tree = Tree::new();
-        service.genesis(&mut tree);
         let time = 1_700_000_000_000_000_000;
         let (client, session) = (ClientId(1), SessionId(1));
         let (nudges, past) = (Vec::new(), RefCell::default());
         let seq = Seq(0);
-        Self { service, tree, client, session, time, seq, checked: true, nudges, past }
+        let (tree, checked) = (Tree::new(), true);
+        Self { service, tree, client, session, time, seq, checked, nudges, past }.at_level(LEVEL)
+    }
+
+    /// The same with an empty file system of this level, for tests that mean an old one.
+    pub(crate) fn at_level(mut self, level: u32) -> Self {
+        self.tree = Tree::new();
+        self.service.genesis(&mut self.tree);
+        if level > 1 {
+            self.service.begin_at_level(&mut self.tree, level);
+        }
+        self
     }
 
     pub(crate) fn context(&self) -> Context {

@@ -22,9 +22,7 @@ fn host() -> Host {
 
 fn host_at(level: u32) -> Host {
     let plain = FileSystem::new(1 << 40, 1 << 20);
-    let mut host = Host::with(FileSystem { administrators: vec![ADMIN], ..plain });
-    host.service.begin_at_level(&mut host.tree, level);
-    host
+    Host::with(FileSystem { administrators: vec![ADMIN], ..plain }).at_level(level)
 }
 
 fn confine(host: &mut Host, top: Ino) {

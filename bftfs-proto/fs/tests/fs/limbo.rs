@@ -392,7 +392,6 @@ fn a_subscription_costs_the_same_however_many_there_are() {
 #[test]
 fn outages_in_a_row_take_no_file_from_a_living_session() {
     let (mut host, ino) = subscribed(&[1, 2]);
-    host.service.begin_at_level(&mut host.tree, 2);
     host.root(unlink(ROOT, "f")).expect("removed");
     for _ in 0..10 {
         host.time += 60 * SECOND;

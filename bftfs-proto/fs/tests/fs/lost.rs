@@ -22,8 +22,8 @@ fn key(host: &Host, prefix: &[u8], at: usize) -> Vec<u8> {
 /// A directory and its file `f`, which has lost its second block and its short fourth one.
 fn salvaged() -> (Host, Ino, Ino) {
     let administrators = vec![ClientId(1)];
-    let mut host = Host::with(FileSystem { administrators, ..FileSystem::new(1 << 40, 1 << 20) });
-    host.service.begin_at_level(&mut host.tree, 3);
+    let mut host =
+        Host::with(FileSystem { administrators, ..FileSystem::new(1 << 40, 1 << 20) }).at_level(3);
     let dir = host.make(mkdir(ROOT, "d", 0o755)).ino;
     let ino = host.make(create(dir, "f", 0o644)).ino;
     let before = host.make(write(ino, 0, vec![1; 3 * BYTES + 100]));

@@ -3,13 +3,12 @@
 mod unnamed;
 
 use bftfs_fs::{
-    Allocation, Call, Credentials, DiskSpace, FileSystem, FileType, Ino, LEVEL, Lock, LockKind,
-    Operation, ROOT, RenameMode, SetAttributes, SetTime, Sought, Time, Touch, XattrMode,
-    encode_outcome, masked,
+    Allocation, Call, Credentials, DiskSpace, FileSystem, FileType, Ino, Lock, LockKind, Operation,
+    ROOT, RenameMode, SetAttributes, SetTime, Sought, Time, Touch, XattrMode, encode_outcome,
+    masked,
 };
 use bftfs_fs_reference::{Circumstances, Reference, looks};
 use bftfs_proto::Tree;
-use bftfs_proto::service::Service as _;
 use bftfs_proto::types::{ReplicaId, SessionId};
 use bytes::Bytes;
 use proptest::collection::vec;
@@ -487,7 +486,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 192, ..ProptestConfig::default() })]
 
     #[test]
-    fn does_what_the_model_does(level in 1..=LEVEL, steps in vec(step(), 1..80)) {
+    fn does_what_the_model_does(steps in vec(step(), 1..80)) {
         let service = FileSystem {
             root_mode: 0o777,
             administrators: vec![ADMIN],
@@ -496,10 +495,6 @@ proptest! {
         let mut host = Host::with(service.clone());
         let mut other = Host::with(service);
         let mut model = Reference::new(CAPACITY_BYTES, CAPACITY_INODES, 0o777);
-        for host in [&mut host, &mut other] {
-            host.service.begin_at_level(&mut host.tree, level);
-        }
-        model.set_level(level);
         for step in steps {
             match step {
                 Step::Call { who, session, mut operation } => {

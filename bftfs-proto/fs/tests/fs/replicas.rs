@@ -190,7 +190,6 @@ fn after_a_former_report(
     for (last, new) in [(3, Some(13)), (4, None)] {
         for is_late in [false, true] {
             let mut host = host(last as usize + 1);
-            host.service.begin_at_level(&mut host.tree, 2);
             let operation = prepare(&mut host);
             report(&mut host, last, &operation);
             assert_eq!(change(&mut host, last, Some(9), new), Ok(Response::Done));

@@ -8,7 +8,6 @@ use bftfs_fs::registry::PATHS_MAX;
 use bftfs_fs::{
     AdminRequest, Errno, FileSystem, Ino, Operation, ROOT, RegisteredClient, Response, Rule, Time,
 };
-use bftfs_proto::service::Service as _;
 use bftfs_proto::types::{ClientId, ReplicaId, Wall};
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -156,8 +155,7 @@ fn a_request_that_ends_leaves_its_reason() {
 #[test]
 fn a_request_outlasts_the_rise_and_released_programs_find_their_last() {
     let (administrators, plain) = (vec![ClientId(1), ClientId(2)], FileSystem::new(1 << 40, 99));
-    let host = &mut Host::with(FileSystem { administrators, ..plain });
-    host.service.begin_at_level(&mut host.tree, 3);
+    let host = &mut Host::with(FileSystem { administrators, ..plain }).at_level(3);
     ask(host, 1, &retain("held", 1)).unwrap();
     ask(host, 1, &Operation::SetApprovals { needed: 2 }).unwrap();
     ask(host, 1, &retain("dropped", 1)).unwrap();

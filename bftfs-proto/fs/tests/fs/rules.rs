@@ -481,7 +481,6 @@ fn the_registry_is_listed_in_pages_and_ends() {
     }
     assert_eq!(listed, clients(&host.tree).collect::<Vec<_>>());
 
-    host.service.begin_at_level(&mut host.tree, bftfs_fs::LEVEL);
     let record = RegisteredClient { rule: Some(Rule::default()), ..RegisteredClient::default() };
     let admitted = admin(&mut host, Operation::SetClient { client: ClientId(5), record });
     assert_eq!((admitted, admin(&mut host, revoke(5))), (Err(Errno::ENOSPC), Ok(Response::Done)));

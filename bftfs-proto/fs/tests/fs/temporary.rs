@@ -1,15 +1,12 @@
 //! Files that are made without a name (`O_TMPFILE`).
 
-use bftfs_fs::{Errno, Ino, LEVEL, Operation, Outcome, ROOT, Response};
-use bftfs_proto::service::Service as _;
+use bftfs_fs::{Errno, Ino, Operation, Outcome, ROOT, Response};
 use bftfs_proto::types::SessionId;
 
 use super::harness::{Host, create, errno, kept, link, mkdir, rmdir, unlink_kept, user, write};
 
 fn host() -> Host {
-    let mut host = Host::new();
-    host.service.begin_at_level(&mut host.tree, LEVEL);
-    host
+    Host::new()
 }
 
 fn tmpfile(parent: Ino) -> Operation {

@@ -93,7 +93,6 @@ fn released_files_that_many_have_locked_are_freed_bit_by_bit() {
 #[test]
 fn a_log_returns_a_bounded_number_of_directories() {
     let mut host = Host::new();
-    host.service.begin_at_level(&mut host.tree, 2);
     host.order(Operation::MkdirDelegated { parent: ROOT, name: "top".into(), mode: 0o755 })
         .expect("delegated");
     let (entries, returned) = (Vec::new(), vec![ROOT; 500_000]);

@@ -13,7 +13,6 @@ use bftfs_fs::{
 };
 use bftfs_proto::Tree;
 use bftfs_proto::client::How;
-use bftfs_proto::level::LEVEL;
 use bftfs_proto::service::{Context, Service};
 use bftfs_proto::types::{ClientId, Seq, SessionId, Wall};
 use bytes::Bytes;
@@ -291,10 +290,6 @@ impl Workload for DiariesLoad {
     }
 
     /// Mounts write behind only at the latest.
-    fn level(&self) -> u32 {
-        LEVEL
-    }
-
     fn has_policies(&self) -> bool {
         true
     }

@@ -23,7 +23,7 @@ fn new_key(number: u32) -> Operation {
 
 /// A cluster at level 2, an administrator, and a mount of client 2 for which the script speaks.
 fn cluster() -> (Net, usize, usize) {
-    let mut net = Net::at_level(4, 2);
+    let mut net = Net::new(4);
     let (admin, two) = (net.mount(1), net.mount(2));
     keys::record_key(&mut net, admin);
     net.lose(move |packet| packet.from == Mount(two));

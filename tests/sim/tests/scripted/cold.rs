@@ -2,7 +2,6 @@
 
 use bftfs_fs::history::HistoryChange;
 use bftfs_fs::{Errno, Ino, Operation, ROOT, Response, SetAttributes, Touch};
-use bftfs_proto::level::LEVEL;
 use bftfs_proto::message::{Data, Message, Read};
 use bftfs_proto::types::{ClientId, ReplicaId, View};
 
@@ -34,7 +33,7 @@ pub(crate) fn chill(net: &Net) {
 
 /// A cluster with mount 0 and a file whose blocks take so long to read.
 pub(crate) fn with_cold_file(n: u32, nanos: u64) -> (Net, Ino) {
-    with_cold_file_in(Net::at_level(n, LEVEL), nanos)
+    with_cold_file_in(Net::new(n), nanos)
 }
 
 /// The same at the last level at which any request is ordered before its blocks are here.

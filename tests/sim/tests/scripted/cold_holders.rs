@@ -2,7 +2,6 @@
 
 use bftfs_fs::history::HistoryChange;
 use bftfs_fs::{Allocation, Ino, Operation, ROOT, Response, SetAttributes, Touch};
-use bftfs_proto::level::LEVEL;
 use fastrand::Rng;
 
 use super::cold::{chill, copy};
@@ -14,7 +13,7 @@ const BLOCK: u64 = 32 << 10;
 const HOLDER: usize = 1;
 
 fn with_holder() -> Net {
-    let mut net = Net::at_level(4, LEVEL);
+    let mut net = Net::new(4);
     net.mount(1);
     net.default_mount(2);
     net

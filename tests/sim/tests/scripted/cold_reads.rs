@@ -3,7 +3,6 @@
 use bftfs_fs::{Ino, Operation, ROOT, Response, Touch};
 use bftfs_proto::Digest;
 use bftfs_proto::client::How;
-use bftfs_proto::level::LEVEL;
 
 use super::cold::*;
 use super::lost_blocks::{is_served_within, lose_on, overwrite, set_buckets, uses_of};
@@ -74,7 +73,7 @@ fn a_steady_reader_causes_a_checkpoint_a_minute_and_one_after_its_last_read() {
 #[test]
 fn reads_cause_no_checkpoint_without_cold_blocks_or_of_short_blocks() {
     for (bytes, is_cold) in [(BLOCK, false), (BLOCK - 1, true)] {
-        let mut net = Net::at_level(4, LEVEL);
+        let mut net = Net::new(4);
         net.mount(1);
         let (ino, data) = (create(&mut net, "file"), contents(0, bytes).into());
         net.call(0, Operation::Write { ino, offset: 0, append: false, data }).unwrap();
@@ -92,7 +91,7 @@ fn reads_cause_no_checkpoint_without_cold_blocks_or_of_short_blocks() {
 /// Mount 1 has a written and an empty file in each of so many delegations. Their contents are cold
 /// at the first `cold` replicas.
 fn with_holder(delegations: usize, cold: usize) -> (Net, Vec<[Ino; 2]>) {
-    let mut net = Net::at_level(4, LEVEL);
+    let mut net = Net::new(4);
     net.mount(1);
     let holder = net.default_mount(2);
     let fill = |number: usize| {

@@ -1,6 +1,6 @@
 //! A lock that a mount has granted itself excludes others, also across view changes.
 
-use bftfs_fs::{Errno, LEVEL, LockKind, ROOT, Response};
+use bftfs_fs::{Errno, LockKind, ROOT, Response};
 use bftfs_proto::engine::Input;
 
 use super::net::End::Mount;
@@ -11,7 +11,7 @@ use super::net::*;
 #[test]
 fn a_local_lock_outlasts_a_view_change_and_its_delegation() {
     for (seconds, lost) in [(1, 0), (8, 0), (40, 1)] {
-        let net = &mut Net::at_level(4, LEVEL);
+        let net = &mut Net::new(4);
         let (holder, rival) = (net.default_mount(1), net.default_mount(2));
         let Ok(Response::Attributes(top)) = net.plain(holder, mkdir(ROOT, "top")) else { panic!() };
         let file = net.open(holder, top.ino, "file");

@@ -1,6 +1,6 @@
 //! No primary ends the session of a mount that renews it. The network loses and delays nothing.
 
-use bftfs_fs::{Errno, LEVEL, LockKind, Outcome, ROOT, Response};
+use bftfs_fs::{Errno, LockKind, Outcome, ROOT, Response};
 use bftfs_proto::message::{Body, Data, Message, Request};
 
 use super::liar::Liar;
@@ -30,7 +30,7 @@ fn new_requests(net: &mut Net) -> Vec<Request> {
 ///
 /// Returns the result of an fsync of that write, and of a lock on the other mount.
 fn idle_mounts(foresees: bool) -> (Outcome, Outcome) {
-    let net = &mut Net::at_level(4, LEVEL);
+    let net = &mut Net::new(4);
     let (holder, rival) = (net.default_mount(1), net.default_mount(2));
     let (lock, same) = (net.open(holder, ROOT, "lock"), net.open(rival, ROOT, "lock"));
     net.lock(lock, LockKind::Write).unwrap();

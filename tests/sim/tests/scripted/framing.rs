@@ -1,7 +1,7 @@
 //! Replica 0 is faulty, and tries to make correct primaries look slow. That would lengthen the view
 //! timeout for its own turn.
 
-use bftfs_fs::{LEVEL, Operation, ROOT};
+use bftfs_fs::{Operation, ROOT};
 use bftfs_proto::config::{BATCH_REQUESTS_MAX, VIEW_TIMEOUT_NANOS};
 use bftfs_proto::message::{Body, Data, Message, Request, Status};
 use bftfs_proto::types::{Seq, SessionId, SlotIndex, View};
@@ -26,7 +26,7 @@ fn show(request: &Request) -> Message {
 
 /// A cluster with one mount, whose replicas have nothing more to report.
 fn settled() -> Net {
-    let mut net = Net::at_level(4, LEVEL);
+    let mut net = Net::new(4);
     net.run(3 * SECOND);
     net.mount(1);
     net

@@ -1,6 +1,6 @@
 //! One faulty replica of four hides requests of its own from backups, which have to fetch them.
 
-use bftfs_fs::{LEVEL, Operation};
+use bftfs_fs::Operation;
 use bftfs_proto::message::{Body, Data, Message, Request};
 use bftfs_proto::types::{SlotIndex, View};
 
@@ -10,7 +10,7 @@ use super::net::End::Machine;
 use super::net::*;
 
 pub(crate) fn cluster() -> Net {
-    let mut net = Net::at_level(4, LEVEL);
+    let mut net = Net::new(4);
     net.run(3 * SECOND);
     net
 }

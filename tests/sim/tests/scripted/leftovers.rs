@@ -1,6 +1,6 @@
 //! The request of a dead mount ends with its session. Replica 1, a backup, is faulty.
 
-use bftfs_fs::{LEVEL, Operation, ROOT, Response, SetAttributes};
+use bftfs_fs::{Operation, ROOT, Response, SetAttributes};
 use bftfs_proto::message::{Data, Message};
 
 use super::net::End::{Machine, Mount};
@@ -10,7 +10,7 @@ use super::net::*;
 /// it. 150 s after the death, replica 1 forwards the truncation. Perhaps the cluster `is_busy` in
 /// between. Returns the size of the file.
 fn size_afterwards(is_busy: bool) -> u64 {
-    let net = &mut Net::at_level(4, LEVEL);
+    let net = &mut Net::new(4);
     let dead = net.default_mount(1);
     let ino = net.open(dead, ROOT, "file").ino;
     net.lose(move |packet| [packet.from, packet.to].contains(&Mount(dead)));
@@ -49,7 +49,7 @@ fn control_a_busy_cluster_has_closed_the_session() {
 
 #[test]
 fn an_idle_mount_causes_no_batches_but_its_renewals() {
-    let net = &mut Net::at_level(4, LEVEL);
+    let net = &mut Net::new(4);
     let mount = net.default_mount(1);
     net.open(mount, ROOT, "file");
     net.run(10 * SECOND);

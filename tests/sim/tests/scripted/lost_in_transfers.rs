@@ -1,7 +1,6 @@
 //! A replica fetches a state of which the others have lost blocks.
 
 use bftfs_fs::{Ino, Operation, ROOT};
-use bftfs_proto::level::LEVEL;
 use bftfs_proto::message::{Data, Fetch, Message};
 use bftfs_state::{Digest, value_digest};
 
@@ -11,7 +10,7 @@ use super::net::*;
 
 /// A cluster whose replica 3 is cut off.
 fn without_replica_3() -> Net {
-    let mut net = Net::at_level(4, LEVEL);
+    let mut net = Net::new(4);
     net.mount(1);
     net.run(SECOND);
     net.lose(|packet| packet.concerns(3));
@@ -106,7 +105,7 @@ fn it_does_not_believe_one_replica_while_the_buckets_of_the_others_are_down() {
 #[test]
 fn a_replica_without_a_state_waits_for_the_last_copy() {
     for is_lost in [false, true] {
-        let mut net = Net::at_level(4, LEVEL);
+        let mut net = Net::new(4);
         net.lose(|packet| packet.concerns(3));
         net.mount(1);
         let (mut net, blocks) = with_laggard_in(net, &[0, 1]);

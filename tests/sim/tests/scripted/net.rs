@@ -19,7 +19,7 @@ use bftfs_proto::client::ClientInput;
 use bftfs_proto::client::Failure;
 use bftfs_proto::config::Cluster;
 use bftfs_proto::engine::{Input, Record};
-use bftfs_proto::level::{LEVEL_MIN, cluster_id, first_level};
+use bftfs_proto::level::{LEVEL, cluster_id, first_level};
 use bftfs_proto::message::{Message, StateRoot};
 use bftfs_proto::replica::Fault;
 use bftfs_proto::types::{ClientId, Mono, Now, Principal, ReplicaId, Wall};
@@ -150,9 +150,8 @@ pub(crate) fn encode(operation: Operation) -> Bytes {
 }
 
 impl Net {
-    /// A cluster that begins at the first level, and stays there.
     pub(crate) fn new(n: u32) -> Self {
-        Self::at_level(n, LEVEL_MIN)
+        Self::at_level(n, LEVEL)
     }
 
     /// n replicas, and clients 1 to 3, which are administrators.

@@ -10,7 +10,7 @@ use super::net::*;
 /// The nudges of the correct replicas arrive 20 ms apart. Replica 3 sends many others in between.
 #[test]
 fn a_faulty_replica_does_not_displace_the_nudges_of_the_others() {
-    let net = &mut Net::at_level(4, 2);
+    let net = &mut Net::new(4);
     let (holder, other) = (net.mount(1), net.mount(2));
     let (top, _) = net.work_alone(holder);
     net.rule(|packet| match (packet.from, &packet.message) {

@@ -1,7 +1,7 @@
 //! A replica recalls a promise although its client has changed the object itself meanwhile. The
 //! answer that says so may be late. Replica 1 is faulty.
 
-use bftfs_fs::{Ino, LEVEL, Operation, Outcome, ROOT, RenameMode, Response};
+use bftfs_fs::{Ino, Operation, Outcome, ROOT, RenameMode, Response};
 use bftfs_proto::message::{Message, Reply, Tag};
 
 use super::net::End::{Machine, Mount};
@@ -17,7 +17,7 @@ fn ino(outcome: &Outcome) -> Ino {
 /// answer the stat afterwards. Another mount then gets `top` delegated, and writes to the file,
 /// while replica 3 hears nothing from the other replicas.
 fn stat_across_rename(out: bool) {
-    let net = &mut Net::at_level(4, LEVEL);
+    let net = &mut Net::new(4);
     let (maker, reader, writer) = (net.mount(1), net.default_mount(2), net.default_mount(3));
     let top = ino(&net.call(maker, mkdir(ROOT, "top")));
     net.call(maker, mkdir(top, "sub")).unwrap();

@@ -9,7 +9,7 @@ use super::net::*;
 /// Without that report no other replica can be changed, so a faulty primary would stay for good.
 #[test]
 pub(crate) fn a_primary_that_ignores_the_report_of_a_successor_is_replaced() {
-    let net = &mut Net::at_level(4, 2);
+    let net = &mut Net::new(4);
     let admin = net.mount(1);
     net.hosts[3].runs = false;
     net.start(3, key(13), Vec::new());
@@ -25,7 +25,7 @@ pub(crate) fn a_primary_that_ignores_the_report_of_a_successor_is_replaced() {
 
 #[test]
 fn a_successor_that_has_left_the_view_alone_reports_that_it_votes() {
-    let net = &mut Net::at_level(4, 2);
+    let net = &mut Net::new(4);
     let admin = net.mount(1);
     net.hosts[3].runs = false;
     let new = net.start(3, key(13), Vec::new());

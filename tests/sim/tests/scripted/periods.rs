@@ -1,7 +1,7 @@
 //! Snapshots and retained names last for their periods in true time, and then they end.
 
 use bftfs_fs::history::{HistoryChange, MARGIN_SECS, history};
-use bftfs_fs::{Errno, Ino, LEVEL, Operation};
+use bftfs_fs::{Errno, Ino, Operation};
 use bftfs_proto::config::TIME_LAG_NANOS;
 use bftfs_proto::types::Wall;
 
@@ -16,7 +16,7 @@ const ADMIN: usize = 0;
 
 /// A cluster in which an administrator has made this change.
 fn cluster_with(change: HistoryChange) -> Net {
-    let mut net = Net::at_level(4, LEVEL);
+    let mut net = Net::new(4);
     net.mount(1);
     net.call(ADMIN, Operation::ChangeHistory(change)).unwrap();
     net.run(5 * SECOND);

@@ -15,7 +15,7 @@ fn list(plus: bool) -> Operation {
 /// A confined mount lists its root with attributes, and another makes a directory in it. Returns
 /// what the first is then told.
 fn after_a_change_of_the_subtree(look: Operation) -> Response {
-    let net = &mut Net::at_level(4, 2);
+    let net = &mut Net::new(4);
     let admin = net.mount(1);
     let Ok(Response::Attributes(top)) = net.call(admin, mkdir(ROOT, "top")) else { panic!() };
     let rule = Some(Rule { subtree: Some(top.ino), ..Rule::default() });
@@ -46,7 +46,7 @@ fn a_confined_mount_sees_new_attributes_of_its_root() {
 /// has 1 MiB.
 #[test]
 fn objects_that_a_faulty_replica_adds_count_for_the_size_of_a_cache() {
-    let net = &mut Net::at_level(4, 2);
+    let net = &mut Net::new(4);
     let mount = net.mount_with(1, key(101), true);
     for name in 0..100 {
         net.rule(move |packet| match packet.message {

@@ -8,7 +8,7 @@ use super::net::*;
 
 #[test]
 fn records_depend_on_an_undecided_log() {
-    let net = &mut Net::at_level(4, 2);
+    let net = &mut Net::new(4);
     let holder = net.mount(1);
     let (top, mut log) = net.work_alone(holder);
     let Operation::Log { returned, .. } = &mut log else { panic!("{log:?}") };

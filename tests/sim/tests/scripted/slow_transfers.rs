@@ -3,7 +3,6 @@
 use std::collections::VecDeque;
 
 use bftfs_fs::{Operation, ROOT, Response};
-use bftfs_proto::level::LEVEL;
 use bftfs_proto::message::{Data, Message};
 
 use super::net::End::Machine;
@@ -17,7 +16,7 @@ fn is_block(packet: &Packet) -> bool {
 
 /// A cluster in which replica 3 has missed [`BLOCKS`] blocks, and is still cut off.
 fn with_laggard() -> Net {
-    let mut net = Net::at_level(4, LEVEL);
+    let mut net = Net::new(4);
     net.lose(|packet| packet.concerns(3));
     net.mount(1);
     let (parent, name) = (ROOT, "file".into());
@@ -86,7 +85,7 @@ fn a_slow_source_does_not_set_the_pace() {
 /// just fast enough not to look stalled.
 #[test]
 fn a_transfer_shows_its_certificate_although_blocks_arrive() {
-    let net = &mut Net::at_level(4, LEVEL);
+    let net = &mut Net::new(4);
     let mount = net.mount(1);
     net.lose(|packet| packet.concerns(3));
     for k in 0..300 {

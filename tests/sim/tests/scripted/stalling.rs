@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 
-use bftfs_fs::{Errno, LEVEL, LockKind, Operation, Outcome, ROOT};
+use bftfs_fs::{Errno, LockKind, Operation, Outcome, ROOT};
 use bftfs_proto::config::{
     CLIENT_PENDING_REQUESTS_MAX, SIGNED_TOGETHER_MAX, VIEW_TIMEOUT_NANOS, VIEW_TIMEOUT_NANOS_MAX,
 };
@@ -94,7 +94,7 @@ fn delay(net: &mut Net, liar: &mut Liar, timeout: u64, trick: Trick, calls: usiz
 
 /// The last of 200 calls takes no longer than the threat model says.
 fn slow_primary(trick: Trick) {
-    let net = &mut Net::at_level(4, LEVEL);
+    let net = &mut Net::new(4);
     net.mount(1);
     let mut liar = usurp(net, 1);
     let millis = delay(net, &mut liar, VIEW_TIMEOUT_NANOS, trick, 200)[199];
@@ -121,7 +121,7 @@ fn control_a_primary_that_proposes_late_is_replaced() {
 /// A backup makes itself the primary in so many `changes`, and delays 20 calls. It renews its long
 /// timeout, and delays four more. No call may take 5 s.
 fn outage(changes: u64) {
-    let net = &mut Net::at_level(4, LEVEL);
+    let net = &mut Net::new(4);
     net.mount(1);
     let mut liar = usurp(net, changes);
     let mut millis = delay(net, &mut liar, VIEW_TIMEOUT_NANOS_MAX, Trick::Body, 20);
@@ -154,7 +154,7 @@ fn control_the_backup_becomes_the_primary_in_one_change() {
 /// renews its session. The primary keeps its pipeline full, and orders one of the eight every 10 s.
 /// Returns the result of a lock on a third mount.
 fn lock_beside_busy_mount(client: u32) -> Outcome {
-    let net = &mut Net::at_level(4, LEVEL);
+    let net = &mut Net::new(4);
     let (busy, holder) = (net.mount(client), net.default_mount(1));
     let lock = net.open(holder, ROOT, "lock");
     net.lock(lock, LockKind::Write).unwrap();
@@ -191,7 +191,7 @@ fn control_the_busy_mount_has_another_certificate() {
 
 /// As `deposing::crowded_primary`, but the client is replica 1, which nobody can revoke.
 fn flood(waiting: usize) {
-    let net = &mut Net::at_level(4, LEVEL);
+    let net = &mut Net::new(4);
     let mount = net.mount(1);
     let show = |request| Message::Data(Data::Request(request));
     net.say(FAULTY, Machine(0), show(net.request_of(1, Body::Open(1, 1))));
@@ -241,7 +241,7 @@ fn control_the_backup_has_few_requests() {
 /// Replica 3 loses its disk. Replica 1 perhaps `withholds` its STATUS from it. Returns whether it
 /// votes within two minutes, with this key.
 fn votes_again(withholds: bool, number: u32) -> bool {
-    let net = &mut Net::at_level(4, LEVEL);
+    let net = &mut Net::new(4);
     let admin = net.mount(1);
     net.hosts[3].runs = false;
     if number != 3 {

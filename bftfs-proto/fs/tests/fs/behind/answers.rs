@@ -7,7 +7,7 @@ use bftfs_fs::{
 use bftfs_proto::client::{Failure, How};
 use bftfs_proto::types::{ClientId, SessionId, Wall};
 
-use super::{EPOCH, SECOND, World, latest};
+use super::{EPOCH, SECOND, World};
 use crate::harness::{
     ADMIN, Host, attributes, chmod, create, errno, lookup, mkdir, name, root, unlink, user, write,
 };
@@ -15,7 +15,7 @@ use crate::harness::{
 pub(super) fn administered(mounts: u64) -> World {
     let mut world = World::new(mounts);
     let service = FileSystem { administrators: vec![ADMIN], ..world.host.service.clone() };
-    world.host = latest(Host::with(service));
+    world.host = Host::with(service);
     world
 }
 
@@ -26,7 +26,7 @@ pub(super) fn set_rule(host: &mut Host, client: ClientId, rule: Rule) {
 
 #[test]
 fn the_replicas_execute_nothing_after_a_change_that_they_refuse() {
-    let mut host = latest(Host::new());
+    let mut host = Host::new();
     let made =
         host.order(Operation::MkdirDelegated { parent: ROOT, name: name("top"), mode: 0o755 });
     let Ok(Response::Delegated { attributes: top, .. }) = made else { panic!("{made:?}") };

@@ -2,7 +2,7 @@
 
 use bftfs_fs::{Errno, FileSystem, Ino, ROOT};
 
-use super::{World, latest};
+use super::World;
 use crate::harness::{Host, create, mkdir, write};
 
 const BOUND_BYTES: u64 = 1 << 20;
@@ -16,7 +16,7 @@ const FILE_BYTES_MAX: u64 = 1024;
 fn each_holder_exceeds_the_bound_on_memory_by_at_most_two_budgets() {
     let mut world = World::with_memory(HOLDERS as u64, 1 << 30);
     let service = FileSystem { memory_bytes: BOUND_BYTES, ..FileSystem::new(1 << 40, 1 << 20) };
-    world.host = latest(Host::with(service));
+    world.host = Host::with(service);
     world.host.checked = false;
     let tops: Vec<Ino> =
         (0..HOLDERS).map(|at| world.make(at, mkdir(ROOT, &format!("{at}"), 0o755))).collect();

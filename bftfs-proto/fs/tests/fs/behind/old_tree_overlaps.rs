@@ -21,8 +21,8 @@ struct Old {
 
 impl Old {
     fn at(level: u32) -> Self {
-        let mut host = Host::with(FileSystem { founders: 1, ..FileSystem::new(1 << 40, 1 << 20) });
-        host.service.begin_at_level(&mut host.tree, level);
+        let mut host = Host::with(FileSystem { founders: 1, ..FileSystem::new(1 << 40, 1 << 20) })
+            .at_level(level);
         let top = host.make(mkdir(ROOT, "top", 0o755)).ino;
         Self { dir: host.make(mkdir(top, "dir", 0o755)).ino, top, host }
     }

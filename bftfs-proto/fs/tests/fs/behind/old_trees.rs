@@ -19,8 +19,8 @@ const UNSENT: u64 = 1 << 16;
 /// Two mounts, and a tree with a directory and a file in that.
 fn planted(level: u32) -> (World, [Ino; 3]) {
     let plain = FileSystem::new(1 << 40, 1 << 20);
-    let mut host = Host::with(FileSystem { administrators: vec![ADMIN], founders: 1, ..plain });
-    host.service.begin_at_level(&mut host.tree, level);
+    let mut host = Host::with(FileSystem { administrators: vec![ADMIN], founders: 1, ..plain })
+        .at_level(level);
     let top = host.make(mkdir(ROOT, "top", 0o755)).ino;
     let dir = host.make(mkdir(top, "dir", 0o755)).ino;
     let file = host.make(create(dir, "database", 0o644)).ino;

@@ -4,11 +4,12 @@ use bftfs_fs::{
     COPY_BYTES_MAX, Call, DiskSpace, Errno, FileSystem, Ino, Lock, LockKind, Logged, Operation,
     ROOT, RegisteredClient, RenameMode, Response, Rule, Touch, decode_outcome, wanted_delegations,
 };
+use bftfs_proto::service::Service as _;
 use bftfs_proto::types::{ClientId, ReplicaId, SessionId, Wall};
 use bytes::Bytes;
 
 use super::flushes::Scene;
-use super::{SECOND, World, latest};
+use super::{SECOND, World};
 use crate::harness::{
     ADMIN, Host, acl_bytes, attributes, create, errno, lookup, mkdir, name, rename, root, setxattr,
     unlink_kept, user, write,
@@ -24,7 +25,12 @@ fn encode(operation: &Operation) -> Bytes {
     Call { credentials: root(), operation: operation.clone() }.encode()
 }
 
-/// A file system of level 1 with an administrator.
+fn risen(mut host: Host) -> Host {
+    host.service.begin_at_level(&mut host.tree, bftfs_fs::LEVEL);
+    host
+}
+
+/// A file system with an administrator.
 fn administered() -> Host {
     Host::with(FileSystem { administrators: vec![ADMIN], ..Host::new().service })
 }
@@ -88,7 +94,7 @@ fn long() -> String {
 
 #[test]
 fn a_whiteout_at_the_end_of_the_room_stops_no_replica() {
-    let mut host = latest(administered());
+    let mut host = administered();
     let (top, file) = delegate(&mut host);
     set_quota(&mut host, Some(0), Some(0));
     let made = create(top, &long(), 0o644);
@@ -117,7 +123,7 @@ fn a_whiteout_at_the_end_of_the_budget_stops_no_mount() {
 
 #[test]
 fn a_whiteout_whose_acl_exceeds_the_quota_stops_no_replica() {
-    let mut host = latest(administered());
+    let mut host = administered();
     host.make(create(ROOT, "a", 0o644));
     let none = u32::MAX;
     let acl = acl_bytes(&[(1, 7, none), (2, 7, 5), (4, 7, none), (16, 7, none), (32, 7, none)]);
@@ -180,7 +186,7 @@ fn a_grant_that_is_heard_after_the_room_became_short_brings_no_new_budget() {
 #[test]
 fn a_holder_cannot_raise_the_quota() {
     const INODES: u64 = 8200;
-    let mut host = latest(Host::with(FileSystem::new(1 << 40, INODES)));
+    let mut host = Host::with(FileSystem::new(1 << 40, INODES));
     host.checked = false;
     let (top, _) = delegate(&mut host);
     let files: Vec<_> = (0..INODES + 300).map(|at| create(top, &format!("{at}"), 0o644)).collect();
@@ -190,7 +196,7 @@ fn a_holder_cannot_raise_the_quota() {
 
 #[test]
 fn a_log_keeps_no_file_outside_of_its_delegation_for_a_confined_client() {
-    let mut host = latest(administered());
+    let mut host = administered();
     let inside = host.make(mkdir(ROOT, "inside", 0o755)).ino;
     let (top, _) = delegate(&mut host);
     narrow(&mut host, Rule { subtree: Some(inside), ..Rule::default() });
@@ -212,7 +218,7 @@ fn a_rule_that_was_narrowed_at_level_1_still_holds_at_level_2() {
     narrow(&mut host, Rule { read_only: true, ..Rule::default() });
     let changes = [create(top, "file", 0o4755)];
     assert_eq!(replay(&mut host, &changes), Err(Errno::EROFS));
-    let mut host = latest(host);
+    let mut host = risen(host);
     let is_executed = replay(&mut host, &changes) == Ok(0);
     let is_reclaimed_soon = wanted_delegations(&host.tree).count() == 1;
     assert!(!is_executed || is_reclaimed_soon);
@@ -221,7 +227,7 @@ fn a_rule_that_was_narrowed_at_level_1_still_holds_at_level_2() {
 /// Such a mount counts the bytes of its calls, and may have 4096 of them unsent.
 #[test]
 fn sparse_writes_of_a_released_mount_that_level_1_accepts_are_accepted_at_level_2() {
-    let refused = [Host::new(), latest(Host::new())].map(|mut host| {
+    let refused = [Host::new().at_level(1), Host::new()].map(|mut host| {
         host.checked = false;
         let (top, file) = delegate(&mut host);
         report_low_disk(&mut host);
@@ -289,7 +295,7 @@ fn a_holder_moves_no_directory_into_the_delegated_one_that_lies_within_it() {
 fn a_log_may_move_a_directory_back_below_the_delegated_one() {
     let mut host = administered();
     let older = host.make(mkdir(ROOT, "older", 0o755)).ino;
-    let mut host = latest(host);
+    let mut host = risen(host);
     let make = Operation::MkdirDelegated { parent: older, name: name("top"), mode: 0o755 };
     let Ok(Response::Delegated { attributes, .. }) = host.order(make) else { panic!() };
     let (top, outer) = (attributes.ino, Ino(attributes.ino.0 + 1));

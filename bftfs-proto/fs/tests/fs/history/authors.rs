@@ -1,9 +1,7 @@
 //! Who has added each byte of a retained file, and when.
 
 use bftfs_fs::history::{AUTHOR_RUNS_PAGE, AuthorRun, HistoryQuestion};
-use bftfs_fs::{
-    Errno, Ino, LEVEL, Operation, ROOT, RegisteredClient, RenameMode, Response, Rule, check,
-};
+use bftfs_fs::{Errno, Ino, Operation, ROOT, RegisteredClient, RenameMode, Response, Rule, check};
 use bftfs_fs_reference::{Circumstances, Reference};
 use bftfs_proto::auth::PublicKey;
 
@@ -57,7 +55,6 @@ impl Host {
 fn authors_are_those_of_the_model_beside_graces_holds_and_snapshots() {
     for mut rng in seeds(8) {
         let (mut host, mut model) = (unchecked(), Reference::new(CAPACITY, 1 << 20, 0o777));
-        model.set_level(LEVEL);
         for step in 0..400 {
             let mut changes = Changes::new(&mut rng, &host.tree, &[]);
             let (any, parent) = (changes.any(), changes.directory());

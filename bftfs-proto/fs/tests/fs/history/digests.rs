@@ -15,7 +15,7 @@ use crate::harness::{ADMIN, Host, create, mkdir, root, truncate, write};
 fn with_a_file(tree: Tree) -> (Host, Ino) {
     let mut host = Host { tree, ..unchecked() };
     host.service.genesis(&mut host.tree);
-    host.service.begin_at_level(&mut host.tree, 3);
+    host.service.begin_at_level(&mut host.tree, bftfs_fs::LEVEL);
     let top = host.ino(mkdir(ROOT, "d", 0o777));
     let ino = host.ino(create(top, "f", 0o666));
     host.order_as(ADMIN, &confine(top));

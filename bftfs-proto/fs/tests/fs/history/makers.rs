@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bftfs_fs::history::HOLE_BYTES_MAX;
-use bftfs_fs::{Attributes, FileType, Ino, LEVEL, Operation, ROOT, Response, check, inspect};
+use bftfs_fs::{Attributes, FileType, Ino, Operation, ROOT, Response, check, inspect};
 use bftfs_fs_reference::{Circumstances, Reference};
 use bftfs_proto::types::{ClientId, SessionId};
 use bytes::Bytes;
@@ -41,8 +41,7 @@ struct Watcher {
 
 impl Watcher {
     fn new() -> Self {
-        let mut model = Reference::new(CAPACITY, 1 << 20, 0o777);
-        model.set_level(LEVEL);
+        let model = Reference::new(CAPACITY, 1 << 20, 0o777);
         let (paths, contents, graces, held, counts) = Default::default();
         let mut new = Self {
             host: unchecked(),

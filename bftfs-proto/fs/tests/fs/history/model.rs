@@ -21,7 +21,6 @@ impl Pair {
     /// With a retained directory and another one, and a file in each.
     fn new() -> Self {
         let mut pair = Self { host: unchecked(), model: Reference::new(CAPACITY, 1 << 20, 0o777) };
-        pair.model.set_level(bftfs_fs::LEVEL);
         for (name, make) in [("a", retain("a", 60)), ("b", mkdir(ROOT, "b", 0o777))] {
             pair.call(ADMIN, &root(), &make);
             let directory = pair.host.ino(lookup(ROOT, name));

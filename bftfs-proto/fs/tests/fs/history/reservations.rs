@@ -6,7 +6,7 @@ use bftfs_fs::history::{
     BALANCE_MAX, Balance, HistoryChange, RESERVATIONS_MAX, history, reservations,
 };
 use bftfs_fs::{
-    Call, Errno, Ino, LEVEL, Operation, ROOT, Response, agreed_capacity, check, wanted_delegations,
+    Call, Errno, Ino, Operation, ROOT, Response, agreed_capacity, check, wanted_delegations,
 };
 use bftfs_fs_reference::{Circumstances, Reference};
 use bftfs_proto::service::Service as _;
@@ -61,7 +61,6 @@ fn balances_and_refusals_are_those_of_the_model() {
     for mut rng in seeds(8) {
         let (mut host, mut model) = (unchecked(), Reference::new(100_000, 24, 0o777));
         host.order_as(ADMIN, &bounds([Some(100_000), Some(24), None]));
-        model.set_level(LEVEL);
         for step in 0..300 {
             let whose = rng.choice([None, Some(PAYER), Some(GUEST)]).unwrap();
             let parts = [rng.choice([-1, 0, 900, 40_000]).unwrap(), rng.i64(0..8), 1 << 20];

@@ -8,7 +8,6 @@ use bftfs_fs::{
     Outcome, ROOT, RegisteredClient, Response, Rule, Touch, decode_outcome,
 };
 use bftfs_proto::Tree;
-use bftfs_proto::service::Service as _;
 use bftfs_proto::types::{ClientId, ReplicaId, Wall};
 
 use crate::harness::{ADMIN, Host, attributes, create, getxattr, lookup, name, root, truncate};
@@ -41,10 +40,8 @@ pub(super) fn seeds(count: u64) -> impl Iterator<Item = fastrand::Rng> {
 
 pub(super) fn host_at(level: u32) -> Host {
     let (administrators, plain) = (vec![ADMIN, DEPUTY], FileSystem::new(CAPACITY, 1 << 20));
-    let mut host =
-        Host::with(FileSystem { root_mode: 0o777, founders: 4, administrators, ..plain });
-    host.service.begin_at_level(&mut host.tree, level);
-    host
+    Host::with(FileSystem { root_mode: 0o777, founders: 4, administrators, ..plain })
+        .at_level(level)
 }
 
 pub(super) fn host() -> Host {

@@ -165,7 +165,7 @@ fn offers_with_a_false_size_cause_no_further_copies() {
 /// A correct client's link to replica 3 takes 20 s for a large request. Replica 1 is nearest to the
 /// client and makes no offer. If it `pushes`, it sends replica 3 the request unasked.
 fn slow_link_beside_a_replica_that(pushes: bool) -> u64 {
-    let net = &mut Net::at_level(4, bftfs_fs::LEVEL);
+    let net = &mut Net::new(4);
     let mount = net.mount(1);
     net.run(SECOND);
     net.hosts[1].runs = false;

@@ -2,7 +2,7 @@
 
 use std::cell::RefCell;
 
-use bftfs_fs::{Ino, LEVEL, Operation, ROOT, Response, Touch};
+use bftfs_fs::{Ino, Operation, ROOT, Response, Touch};
 use bftfs_proto::client::{ClientInput, Failure, How};
 use bftfs_proto::engine::Input;
 use bftfs_proto::message::Message;
@@ -20,7 +20,7 @@ const READER: usize = 1;
 
 /// Two mounts that cache, files of one block each, and those blocks.
 fn with_files(count: usize) -> (Net, Vec<Ino>, Vec<Block>) {
-    let mut net = Net::at_level(4, LEVEL);
+    let mut net = Net::new(4);
     (1..=2).for_each(|id| _ = net.mount_with(id, key(100 + id), true));
     let make = |k: usize| {
         let (parent, name, exclusive, truncate) = (ROOT, k.to_string().into(), true, false);

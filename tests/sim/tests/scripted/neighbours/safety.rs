@@ -81,7 +81,7 @@ fn a_dry_run_with_extreme_numbers_leaves_nothing_behind() {
 /// Replica 1 sends none, and perhaps `lies` that it has lost it. It then stops, and a part of the
 /// block is overwritten. Returns whether the transfer went on without the block.
 fn skips_block(lies: bool) -> bool {
-    let net = &mut Net::at_level(4, LEVEL);
+    let net = &mut Net::new(4);
     let mount = net.default_mount(1);
     let (ino, digest) = (net.open(mount, ROOT, "file").ino, value_digest(&[7; 5000]));
     net.run(SECOND);
@@ -118,7 +118,7 @@ fn control_nobody_lies_about_the_block() {
 /// A mount has a lock when all links fail, and its own comes back later than the others. Takes the
 /// seconds of the outage, of that delay, and until another mount locks. Returns the result of that.
 fn lock_after_outage([outage, delay, calm]: [u64; 3]) -> Outcome {
-    let net = &mut Net::at_level(4, LEVEL);
+    let net = &mut Net::new(4);
     let (holder, rival) = (net.default_mount(1), net.default_mount(2));
     let (own, same) = (net.open(holder, ROOT, "lock"), net.open(rival, ROOT, "lock"));
     net.lock(own, LockKind::Write).unwrap();

@@ -2,7 +2,7 @@
 
 use std::mem;
 
-use bftfs_fs::{Ino, LEVEL, Operation, ROOT, RegisteredClient, Rule};
+use bftfs_fs::{Ino, Operation, ROOT, RegisteredClient, Rule};
 use bftfs_proto::engine::Input;
 use bftfs_proto::message::Message;
 use bftfs_proto::types::{ClientId, ReplicaId};
@@ -52,7 +52,7 @@ pub(crate) fn admit(number: u32, rule: Option<Rule>) -> Operation {
 
 impl Scene {
     pub(crate) fn new(read_only: bool) -> Self {
-        let mut net = Net::at_level(4, LEVEL);
+        let mut net = Net::new(4);
         net.default_mount(1);
         net.plain(LOGGER, admit(100 + USER, Some(Rule { read_only, ..Rule::default() }))).unwrap();
         let log = net.open(LOGGER, ROOT, "log").ino;
