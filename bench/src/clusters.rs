@@ -4,14 +4,11 @@
 use std::fs::{self, File};
 use std::path::Path;
 use std::rc::Rc;
-use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use bftfs_adversary::Role;
 use bftfs_dev::testbed::Testbed;
-use bftfs_dev::{
-    DevCluster, Durability, Lie, MountGuard, MountMode, MountRequest, UpOptions, wait_until,
-};
+use bftfs_dev::{DevCluster, Durability, Lie, MountGuard, MountMode, MountRequest, UpOptions};
 use bftfs_proto::config::REPLICAS_MAX;
 
 use crate::guarantees::Guarantees;
@@ -237,13 +234,6 @@ pub(crate) fn check_old(old: &Path) -> Result<()> {
         ensure!(old.join(name).is_file(), "--old {}: it has no {name}", old.display());
     }
     Ok(())
-}
-
-/// Waits until a new cluster has a level at which mounts write behind, and returns that.
-pub(crate) fn wait_for_level(cluster: &DevCluster) -> Result<u64> {
-    let level = || cluster.latest().ok()?.other.get("agreed_level")?.as_u64().filter(|&it| it >= 2);
-    let reached = wait_until(Duration::from_secs(30), || level().is_some()).then(level).flatten();
-    reached.context("the replicas do not reach level 2; give programs of 0.2.0 or later")
 }
 
 /// Parses a number of replicas of the form 3f + 1.

@@ -47,7 +47,7 @@ pub(crate) struct Chosen {
     )]
     columns: Vec<Column>,
     /// Other file systems for comparison: ext4, passthrough, nfs-sync, nfs-async, gluster3,
-    /// gluster1, sshfs, moosefs. Needs root; missing packages are installed with apt-get
+    /// gluster1, sshfs. Needs root; missing packages are installed with apt-get
     #[arg(long, value_name = "NAME,NAME", value_delimiter = ',', value_parser = peer)]
     peers: Vec<Column>,
     /// Numbers of replicas of the replicated columns

@@ -19,7 +19,6 @@ use crate::{links, machine, output};
 mod limit;
 mod log;
 mod mounts;
-mod near;
 mod report;
 mod retained;
 mod rounds;
@@ -53,20 +52,13 @@ pub(crate) struct Options {
     /// tree: files of 6 kB, ten to a directory
     #[arg(long, default_value_t = 300, value_parser = value_parser!(u32).range(1..))]
     files: u32,
-    /// large, bulk, near, log, sites: the size of the file
+    /// large, bulk, log, sites: the size of the file
     #[arg(long, value_name = "SIZE", default_value = "48MiB")]
     large_bytes: Bytes,
     /// large: how many of a thousand packets the link of the mounts' host loses
     #[arg(long, value_name = "PERMILLE", default_value_t = 0)]
     #[arg(value_parser = value_parser!(u16).range(..1000))]
     loss: u16,
-    /// near: the delay of each of the four replicas, in place of --delay
-    #[arg(long, value_name = "TIME,TIME", value_delimiter = ',', value_parser = links::delay)]
-    #[arg(default_value = "20ms,20ms,20ms,1ms")]
-    delays: Vec<Duration>,
-    /// near: roles that the last replica also plays. They need bftfs-node-byzantine
-    #[arg(long, value_name = "ROLE,ROLE", value_delimiter = ',')]
-    roles: Vec<String>,
     /// retained, log, sites: a directory with the programs of an earlier release, to compare with
     #[arg(long, value_name = "DIR")]
     old: Option<PathBuf>,
@@ -104,8 +96,6 @@ enum Part {
     Large,
     /// The same only in a new directory and beside TCP, which is quicker for a larger file
     Bulk,
-    /// Read a large file while the last replica is near, down or lies
-    Near,
     /// Log, unpack and copy into a retained directory, also with appends that return at once
     Retained,
     /// Write a large log with and without -o compress
@@ -133,7 +123,6 @@ impl Options {
             (Part::Tree, u64::from(self.files) * rounds * (16 << 10)),
             (Part::Large, self.large_bytes.0.saturating_mul(2 * rounds)),
             (Part::Bulk, self.large_bytes.0.saturating_mul(rounds)),
-            (Part::Near, self.large_bytes.0.saturating_mul(near::cases(self).len() as u64)),
             (Part::Log, self.large_bytes.0.saturating_mul(2 * rounds)),
             (Part::Sites, self.large_bytes.0.saturating_mul(REPLICA_HOSTS.into())),
             (Part::Retained, rounds * (32 << 20)),
@@ -162,9 +151,6 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     let path = dir.path().canonicalize()?;
     FreeSpace::of(&path).require(options.disk_bytes(), "this run")?;
     let mut report = json!({"settings": machine::describe(), "options": options});
-    if options.has(Part::Near) {
-        report["near"] = json!(near::measure(options, &path)?);
-    }
     if options.has(Part::Retained) {
         report["retained"] = json!(retained::measure(options, &path)?);
     }

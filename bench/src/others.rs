@@ -23,13 +23,11 @@ pub(crate) enum Other {
     Faults(faults::FaultsOptions),
     /// The bad days of docs/recovery.md: what operators do, and what users notice
     Rehearse(faults::rehearse::RehearseOptions),
-    /// Cost of a replica's store: many files, large files, checkpoints and starts
+    /// Cost of a replica's store: many files, starts, and bytes written
     Store(store::Options),
-    /// Calls in a large tree beside a small one, and in an old tree beside a new one
-    Trees(store::trees::Options),
     /// Replicas larger than their memory and their disks: many files, copies and cold packs
     Scale(store::scale::Options),
-    /// Cost of snapshots: for other work, to take and read them, and to remove what they keep
+    /// Cost of snapshots: for other work, and to take and read them
     Snapshots(snapshots::Options),
     /// pjdfstest on ext4 and on a mount: POSIX conformance
     Pjdfstest(pjdfstest::PjdfstestOptions),
@@ -48,7 +46,6 @@ pub(crate) fn run(command: Other) -> Result<()> {
         Other::Faults(options) => faults::run(&options),
         Other::Rehearse(options) => faults::rehearse::run(&options),
         Other::Store(options) => store::run(&options),
-        Other::Trees(options) => store::trees::run(&options),
         Other::Scale(options) => store::scale::run(&options),
         Other::Snapshots(options) => snapshots::run(&options),
         Other::Pjdfstest(options) => pjdfstest::run_both(&options),

@@ -14,7 +14,6 @@ use crate::nfs::Writes;
 
 mod daemon;
 mod gluster;
-mod moosefs;
 mod mount;
 mod nfs;
 mod packages;
@@ -31,7 +30,6 @@ pub(crate) enum Peer {
     /// With this number of bricks.
     Gluster(usize),
     Sshfs,
-    MooseFs,
 }
 
 /// The column that corresponds to the lecture's NFS-std.
@@ -39,13 +37,12 @@ pub(crate) const NFS_STD: &str = "nfs-sync";
 
 impl Peer {
     /// All of them.
-    pub(crate) const ALL: [Self; 6] = [
+    pub(crate) const ALL: [Self; 5] = [
         Self::Nfs(Writes::Sync),
         Self::Nfs(Writes::Async),
         Self::Gluster(3),
         Self::Gluster(1),
         Self::Sshfs,
-        Self::MooseFs,
     ];
 
     /// Returns the column's name.
@@ -55,7 +52,6 @@ impl Peer {
             Self::Nfs(Writes::Async) => "nfs-async".to_owned(),
             Self::Gluster(replicas) => format!("gluster{replicas}"),
             Self::Sshfs => "sshfs".to_owned(),
-            Self::MooseFs => "moosefs".to_owned(),
         }
     }
 
@@ -65,9 +61,6 @@ impl Peer {
             Self::Nfs(_) => &["nfs-ganesha", "nfs-ganesha-vfs", "rpcbind", "iproute2"],
             Self::Gluster(_) => &["glusterfs-server", "glusterfs-client", "iproute2"],
             Self::Sshfs => &["sshfs", "openssh-server", "openssh-client", "iproute2"],
-            Self::MooseFs => {
-                &["moosefs-master", "moosefs-chunkserver", "moosefs-client", "iproute2"]
-            }
         }
     }
 
@@ -100,11 +93,6 @@ impl Peer {
                 "on the server's disk",
                 "names and attributes, 20 s; contents until opened again",
             ),
-            Self::MooseFs => Guarantees::new(
-                "in the memory of the master and, after close(2), three chunk servers",
-                "in the memory of three chunk servers: nothing is flushed",
-                "attributes and directories, 1 s",
-            ),
         }
     }
 
@@ -123,7 +111,6 @@ impl Peer {
                 format!("GlusterFS {version}, replica {replicas}, bricks on ext4")
             }
             Self::Sshfs => format!("sshfs {version}, OpenSSH's SFTP server over ext4"),
-            Self::MooseFs => format!("MooseFS {version}, three chunk servers on ext4, goal 3"),
         }
     }
 }
@@ -177,7 +164,6 @@ impl Peers {
             Peer::Nfs(writes) => nfs::mount(self, parent, writes),
             Peer::Gluster(replicas) => gluster::mount(self, parent, replicas),
             Peer::Sshfs => sshfs::mount(parent, &subdirectory(parent, "data")?, None),
-            Peer::MooseFs => moosefs::mount(parent),
         }?;
         Ok((mount, peer.describe(&version)))
     }

@@ -9,12 +9,10 @@ use bftfs_fs::history::{HistoryChange, MANUAL_MAX, SCHEDULED_MAX};
 use clap::{Args, ValueEnum};
 use serde::Serialize;
 
-use crate::bytes::Bytes;
 use crate::figure::{self, up_to};
 use crate::output;
 use crate::store::testbed::Plan;
 
-mod large;
 mod mounts;
 mod service;
 
@@ -32,8 +30,8 @@ pub(crate) struct Options {
     /// The parts to measure; all by default
     #[arg(long, value_name = "PART,PART", value_delimiter = ',')]
     only: Vec<Part>,
-    /// Folder with a bftfs-node of release 0.2.0 or a later one; its bftfs-mount is used if it
-    /// has one. Without this, the base is a cluster of this release without snapshots
+    /// Folder with a bftfs-node of the last release; its bftfs-mount is used if it has one.
+    /// Without this, the base is a cluster of this release without snapshots
     #[arg(long, value_name = "DIR")]
     old: Option<PathBuf>,
     /// Interleaved runs of Andrew and tar; shorter measurements have ten times as many
@@ -54,9 +52,6 @@ pub(crate) struct Options {
     /// Files of which a snapshot is taken; the base has a thousandth of them
     #[arg(long, value_name = "N", default_value_t = 1_000_000, value_parser = up_to(10_000_000))]
     many_files: usize,
-    /// Size of the file that is removed
-    #[arg(long, value_name = "BYTES", default_value = "4GiB")]
-    large_bytes: Bytes,
     #[command(flatten)]
     #[serde(flatten)]
     paths: output::RunPaths,
@@ -75,8 +70,6 @@ enum Part {
     Andrew,
     /// tar from the oldest snapshot
     Tar,
-    /// Removing a large file that a snapshot keeps, and then the snapshot
-    Large,
 }
 
 impl Options {
@@ -110,7 +103,7 @@ fn remove(number: u64) -> Operation {
 pub(crate) fn run(options: &Options) -> Result<()> {
     options.paths.check()?;
     let mut figures = Vec::new();
-    let parts = [mounts::measure, large::measure, service::measure];
+    let parts = [mounts::measure, service::measure];
     let outcome = parts.iter().try_for_each(|measure| measure(options, &mut figures));
     figure::report(&figures, NOTES, options, &options.paths)?;
     outcome

@@ -13,16 +13,12 @@ use crate::free_space::FreeSpace;
 use crate::{machine, output};
 
 mod amplification;
-mod checkpoint;
 pub(crate) mod client;
-mod contents;
 mod files;
-pub(crate) mod large;
 mod report;
 pub(crate) mod scale;
 mod start;
 pub(crate) mod testbed;
-pub(crate) mod trees;
 
 use files::{DIRECTORY_FILES, Population};
 use report::Report;
@@ -56,7 +52,7 @@ pub(crate) struct Options {
     /// Rounds; medians are reported
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=1000))]
     rounds: u16,
-    /// files: numbers of files to measure with; start and checkpoint use the largest
+    /// files: numbers of files to measure with; start uses the largest
     #[arg(
         long,
         value_name = "N,N",
@@ -81,25 +77,6 @@ pub(crate) struct Options {
         value_parser = clap::value_parser!(u16).range(1..=1000)
     )]
     starts: u16,
-    /// checkpoint: number of operations whose latency is measured
-    #[arg(
-        long,
-        value_name = "N",
-        default_value_t = 50_000,
-        value_parser = clap::value_parser!(u32).range(1..)
-    )]
-    operations: u32,
-    /// checkpoint: numbers of files that change between two checkpoints
-    #[arg(
-        long,
-        value_name = "N,N",
-        value_delimiter = ',',
-        default_values_t = [0, 1, 10, 100, 1000]
-    )]
-    changed: Vec<u32>,
-    /// large: size of the file
-    #[arg(long, value_name = "BYTES", default_value = "4GiB")]
-    large_bytes: Bytes,
     /// amplification: number of small files, 4 KiB each
     #[arg(
         long,
@@ -122,9 +99,6 @@ pub(crate) struct Options {
     /// amplification: size of the overwritten file
     #[arg(long, value_name = "BYTES", default_value = "64MiB")]
     overwritten_bytes: Bytes,
-    /// memory: total size of the files
-    #[arg(long, value_name = "BYTES", default_value = "20GiB")]
-    contents_bytes: Bytes,
     #[command(flatten)]
     paths: output::RunPaths,
 }
@@ -136,14 +110,8 @@ enum Part {
     Files,
     /// Start after a clean stop and after a kill
     Start,
-    /// Latencies with and without a checkpoint, and bytes written for a checkpoint
-    Checkpoint,
-    /// Sequential write and read of a large file, compared with the local file system
-    Large,
     /// Bytes written to disk per byte of user data
     Amplification,
-    /// Memory by total size of the files
-    Memory,
 }
 
 impl Options {
@@ -164,12 +132,9 @@ impl Options {
     }
 
     fn amounts(&self) -> Result<amplification::Amounts> {
-        for (name, bytes) in [
-            ("large", self.large_bytes),
-            ("amplified", self.amplified_bytes),
-            ("overwritten", self.overwritten_bytes),
-            ("contents", self.contents_bytes),
-        ] {
+        for (name, bytes) in
+            [("amplified", self.amplified_bytes), ("overwritten", self.overwritten_bytes)]
+        {
             ensure!(bytes.0 > 0, "--{name}-bytes: must be greater than 0");
         }
         Ok(amplification::Amounts {
@@ -227,28 +192,11 @@ fn measure(options: &Options, plan: &Plan, report: &mut Report) -> Result<()> {
     measure_files(options, plan, &space, report)?;
     let replicas = u64::from(plan.replicas);
     let rewritten = |bytes: u64| bytes.saturating_mul(REWRITTEN * replicas);
-    if options.wants(Part::Large) {
-        let (bytes, local) = (options.large_bytes, plan.parent.join("local"));
-        let needed = bytes.0.saturating_add(rewritten(bytes.0));
-        space.require(needed, &format!("a file of {bytes} in two directories"))?;
-        std::fs::create_dir(&local)?;
-        let mut testbed = Testbed::new(plan)?;
-        let large = large::measure(&mut testbed, &local, bytes, options.rounds.into());
-        report.large = Some(large.context("large")?);
-    }
     if options.wants(Part::Amplification) {
         let bytes = (amounts.rounds as u64 + 1).saturating_mul(amounts.large.0);
         space.require(rewritten(bytes), "amplification")?;
         let measured = amplification::measure(&Testbed::new(plan)?, &amounts);
         report.amplification = measured.context("amplification")?;
-    }
-    if options.wants(Part::Memory) {
-        let bytes = options.contents_bytes;
-        // Nothing is removed, so little of the store is garbage.
-        let needed = bytes.0.saturating_add(bytes.0 / 4).saturating_mul(replicas);
-        space.require(needed, &format!("{bytes} of contents"))?;
-        let measured = contents::measure(&Testbed::new(plan)?, bytes);
-        report.memory = Some(measured.context("memory")?);
     }
     Ok(())
 }
@@ -261,8 +209,7 @@ fn measure_files(
     report: &mut Report,
 ) -> Result<()> {
     let wants = |part| options.wants(part);
-    let at_largest = wants(Part::Start) || wants(Part::Checkpoint);
-    if !wants(Part::Files) && !at_largest {
+    if !wants(Part::Files) && !wants(Part::Start) {
         return Ok(());
     }
     let sizes = options.sizes()?;
@@ -284,16 +231,6 @@ fn measure_files(
         }
     }
     testbed.unmount()?;
-    if wants(Part::Checkpoint) {
-        let changed = options.changed.iter().map(|&n| Ok(usize::try_from(n)?));
-        let amounts = checkpoint::Amounts {
-            operations: usize::try_from(options.operations)?,
-            changed: &changed.collect::<Result<Vec<_>>>()?,
-            rounds: options.rounds.into(),
-        };
-        let measured = checkpoint::measure(&testbed, &client, &population, &amounts);
-        report.checkpoint = Some(measured.context("checkpoint")?);
-    }
     if wants(Part::Start) {
         // A client that reconnects during the starts would disturb the measurement.
         drop(client);

@@ -8,7 +8,7 @@ use clap::Args;
 use serde_json::json;
 
 use crate::andrew::Tree;
-use crate::clusters::{check_old, wait_for_level};
+use crate::clusters::check_old;
 use crate::figure::{self, compare_quantities, timed};
 
 const QUANTITIES: [&str; 3] = ["wall seconds", "CPU seconds", "the mounts' received bytes"];
@@ -32,8 +32,7 @@ pub(crate) fn run(Options { suite, old }: &Options) -> Result<()> {
         return workloads::run(suite, write_lua);
     };
     check_old(old)?;
-    let start =
-        |folder| Workspace::new(suite, folder, |it| wait_for_level(it).map(drop), write_lua);
+    let start = |folder| Workspace::new(suite, folder, write_lua);
     let (spaces, cases) = ([start(Some(old))?, start(None)?], ["old", "new"].map(String::from));
     let (mut figures, runs) = (Vec::new(), suite.runs.into());
     for name in suite.names() {

@@ -102,7 +102,6 @@ fn a_wiped_replica_is_measured_until_it_votes_again() {
 
 mod long {
     use super::*;
-    use crate::lab::with_more_options;
 
     #[test]
     fn a_large_file_is_compared_between_two_releases() -> Result<()> {
@@ -112,14 +111,6 @@ mod long {
         let written = &report["figures"][5];
         assert_eq!(written["quantity"], "replicas write per byte");
         assert!(written["value"].as_f64() > Some(3.0), "the journals of a quorum: {text}");
-        Ok(())
-    }
-
-    #[test]
-    fn the_near_replica_has_a_share_unless_it_is_down() -> Result<()> {
-        let report = run(&["far", "--only=near", "--rounds=1", "--large-bytes=4MiB"])?;
-        let share = &report["near"][1];
-        assert!(share["base"] == 0.0 && share["value"].as_f64() > Some(0.0), "{share}");
         Ok(())
     }
 
@@ -142,23 +133,10 @@ mod long {
     }
 
     #[test]
-    fn large_and_old_trees_are_compared_with_small_and_new_ones() -> Result<()> {
-        let sizes = "trees --runs=2 --sample=10 --files=55 --base-files=20 --removed=30";
-        let (report, text) = run_and_read(&Vec::from_iter(sizes.split(' ')))?;
-        let figures = report["figures"].as_array().context("figures")?;
-        for (cases, steps) in [("60 files / 20 files", 4), ("30 removed / new tree", 2)] {
-            let measured = figures.iter().filter(|it| it["ratio"]["median"].as_f64() > Some(0.0));
-            assert_eq!(measured.filter(|it| it["cases"] == cases).count(), 2 * steps, "{text}");
-        }
-        Ok(())
-    }
-
-    #[test]
     fn every_figure_of_snapshots_is_measured() -> Result<()> {
-        let old = with_more_options("bftfs-node-byzantine", "--level 2")?;
-        let old = format!("--old={}", old.path().display());
+        let old = format!("--old={}", find("bftfs-node")?.with_file_name("").display());
         let sizes = "--runs=1 --snapshots=66 --files=20 --writes=1 --many-files=2000";
-        let arguments: Vec<_> = sizes.split(' ').chain(["--large-bytes=16MiB", &old]).collect();
+        let arguments: Vec<_> = sizes.split(' ').chain([&*old]).collect();
         let (report, text) = with_tiny_tree("snapshots", &arguments)?;
         let figures = report["figures"].as_array().context("figures")?;
         assert_eq!(figures.len(), 30, "{text}");
@@ -166,7 +144,6 @@ mod long {
             let value = figure["value"].as_f64().context("a value")?;
             match figure["quantity"].as_str().context("a quantity")? {
                 "used bytes" | "state memory bytes" => assert_eq!(figure["base"], value, "{text}"),
-                "read bytes" => assert!(value < 1e6, "contents were read: {text}"),
                 _ => assert!(figure["ratio"]["median"].as_f64() > Some(0.0), "{text}"),
             }
         }
@@ -209,14 +186,10 @@ mod long {
             "--files=100,200",
             "--sample=20",
             "--starts=1",
-            "--operations=600",
-            "--changed=0,20",
-            "--large-bytes=2MiB",
             "--small-files=20",
             "--amplified-bytes=2MiB",
             "--overwrites=20",
             "--overwritten-bytes=1MiB",
-            "--contents-bytes=10MiB",
         ]);
         let report = report.expect("it works");
         for size in report["files"].as_array().expect("sizes") {
@@ -225,29 +198,13 @@ mod long {
             }
             assert!(size["memory"]["resident"].as_u64() > Some(1 << 20), "{size}");
         }
-        let checkpoint = &report["checkpoint"];
-        for (class, at_least) in [("with", 8), ("after", 128), ("without", 1000)] {
-            assert!(checkpoint[class]["count"].as_u64() >= Some(at_least), "{class}: {checkpoint}");
-            assert!(checkpoint[class]["max_ms"].as_f64() > Some(0.0), "{class}: {checkpoint}");
-        }
-        assert_eq!(checkpoint["bytes"].as_array().map(Vec::len), Some(2));
         assert!(report["start"]["killed_seconds"]["median"].as_f64() > Some(0.0));
-        for (op, place) in
-            [("write", "local"), ("write", "mount"), ("read", "local"), ("read", "mount")]
-        {
-            assert!(
-                report["large"]["rates"][op][place]["median"].as_f64() > Some(0.0),
-                "{op} {place}"
-            );
-        }
         let cases = report["amplification"].as_array().expect("cases");
         assert_eq!(cases.len(), 4);
         for case in &cases[1..] {
             let user = case["user_bytes"].as_f64();
             assert!(case["written"]["replica"]["median"].as_f64() > user, "{case}");
         }
-        assert_eq!(report["memory"]["points"].as_array().map(Vec::len), Some(11));
-        assert_eq!(report["memory"]["stopped"], Value::Null);
     }
 }
 

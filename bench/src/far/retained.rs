@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use bftfs_dev::testbed::{Isolation, Link, Testbed, in_network};
-use bftfs_dev::{DevCluster, MountGuard, MountMode, MountRequest, UpOptions, wait_until};
+use bftfs_dev::{DevCluster, MountGuard, MountMode, MountRequest, UpOptions};
 
 use super::Options;
 use super::limit::Shell;
@@ -17,8 +17,6 @@ use crate::figure::{self, Figure, compare_quantities, timed};
 
 const QUANTITIES: [&str; 3] = ["wall seconds", "CPU seconds", "ordered operations"];
 const CLIENTS: [&str; 2] = ["writer", "reader"];
-/// Time in which new replicas agree on a level that has retained directories.
-const PATIENCE: Duration = Duration::from_secs(30);
 
 /// Makes the originals, anew for each turn: bftfs stores equal blocks once.
 const SOURCE: &str = r"
@@ -110,11 +108,7 @@ pub(super) fn start<'a>(
 impl Case {
     fn start(testbed: &Testbed, up: &UpOptions, option: Option<&str>) -> Result<Self> {
         let cluster = DevCluster::up_on(up, testbed)?;
-        let level = || cluster.latest().ok()?.other.get("agreed_level")?.as_u64();
-        let retains = wait_until(PATIENCE, || level() >= Some(3));
-        ensure!(retains, "the replicas do not reach level 3; give programs of 0.3.0 or later");
         let mut admin = cluster.admin_as("admin")?;
-        // Release 0.3.0 has no other kind.
         admin.args(["retain", "audit", "--for", "1d", "--append-only=false"]);
         let output = in_network(Some(testbed.host(MOUNTS_HOST)?.pid), admin).output()?;
         let said = String::from_utf8_lossy(&output.stderr);

@@ -13,7 +13,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::Options;
-use crate::clusters::{TESTBED_PORT, check_old, wait_for_level};
+use crate::clusters::{TESTBED_PORT, check_old};
 use crate::fill::CHUNK_BYTES;
 use crate::sequential::Sequential;
 use crate::{figure, interrupt, output, stats};
@@ -119,7 +119,6 @@ impl Sites {
         let up =
             UpOptions { clients, port: TESTBED_PORT, programs, ..UpOptions::new(&dir.join("c")) };
         let cluster = DevCluster::up_on(&up, &testbed)?;
-        wait_for_level(&cluster)?;
         let mount = |client: String, site| {
             let request = cluster.mount_request(&client, MountMode::default())?;
             let (client, programs) = (Some(client), up.programs.clone());

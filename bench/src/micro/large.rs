@@ -10,7 +10,7 @@ use clap::{Args, ValueEnum};
 use serde_json::json;
 
 use super::Options;
-use crate::clusters::{REPLICAS, check_old, wait_for_level};
+use crate::clusters::{REPLICAS, check_old};
 use crate::figure::{self, interleave, ratios};
 use crate::fill::CHUNK_BYTES;
 use crate::free_space::FreeSpace;
@@ -126,7 +126,6 @@ fn on_cluster(
             testbed.cluster().restart(id)?;
         }
     }
-    wait_for_level(testbed.cluster())?;
     testbed.remount()?;
     let (dir, bytes) = (testbed.point().join("new"), (mebibytes * CHUNK_BYTES) as u64);
     fs::create_dir(&dir)?;

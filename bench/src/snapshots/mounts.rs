@@ -1,4 +1,4 @@
-//! Programs on the mounts of clusters that differ only in their level and their snapshots.
+//! Programs on the mounts of clusters that differ only in their release and their snapshots.
 //!
 //! tar runs on a new mount each time, while the replicas' caches stay warm.
 
@@ -16,7 +16,7 @@ use bftfs_fs::history::{HistoryChange, MANUAL_MAX};
 
 use super::{KEEP_SECS, Options, Part, take};
 use crate::andrew::{self, Phase};
-use crate::clusters::{REPLICAS, wait_for_level};
+use crate::clusters::REPLICAS;
 use crate::figure::{Figure, compare, compare_quantities, timed};
 use crate::fill::Noise;
 use crate::interrupt;
@@ -49,8 +49,7 @@ pub(super) fn measure(options: &Options, figures: &mut Vec<Figure>) -> Result<()
     for (case, programs, has_snapshots) in old.into_iter().chain(new) {
         eprintln!("setting up: {case}");
         let testbed = set_up(options, programs, has_snapshots)?;
-        let level = wait_for_level(testbed.cluster())?;
-        cases.push(programs.map_or(case, |_| format!("level {level}")));
+        cases.push(case);
         testbeds.push(testbed);
     }
     if options.has(Part::Fsync) {
@@ -103,7 +102,6 @@ fn sync(dir: &Path) -> Result<()> {
 /// share of the files is written anew: the oldest one has nearly nothing of the live tree.
 fn set_up(options: &Options, old: Option<&Path>, has_snapshots: bool) -> Result<Testbed> {
     let mut testbed = Testbed::unmounted(&options.plan(REPLICAS), old)?;
-    wait_for_level(testbed.cluster())?;
     testbed.remount()?;
     let (admin, noise) = (testbed.admin()?, Noise::new(0));
     let write = |path: PathBuf, chunk: usize| -> Result<()> {

@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use bftfs_client::{Connection, undelegated};
 use bftfs_dev::DevCluster;
 use bftfs_fs::history::History;
-use bftfs_fs::{Call, Capacity, Credentials, Ino, Operation, Response, Touch, access};
+use bftfs_fs::{Call, Credentials, Ino, Operation, Response, Touch, access};
 use bftfs_net::ClientHandle;
 use bftfs_proto::client::How;
 
@@ -62,16 +62,6 @@ impl Client {
         }
     }
 
-    /// Reads the attributes with an ordered operation.
-    pub(super) fn stat(&self, ino: Ino) -> Result<()> {
-        self.ask(Operation::Getattr { ino }, How::Ordered).map(drop)
-    }
-
-    pub(crate) fn unlink(&self, parent: Ino, name: &str) -> Result<()> {
-        let operation = Operation::Unlink { parent, name: bytes(name), keep: false };
-        self.ask(operation, How::Ordered).map(drop)
-    }
-
     /// Returns the inode of a name. This is a fast read, which takes no sequence number.
     pub(super) fn lookup(&self, parent: Ino, name: &str) -> Result<Ino> {
         let found = self.ask(Operation::Lookup { parent, name: bytes(name) }, How::Read);
@@ -84,18 +74,6 @@ impl Client {
         let operation = Operation::Read { ino, offset: 0, length, touch: Touch::Never };
         match self.ask(operation, How::Read)? {
             Response::Data(data) => Ok(data.to_bytes().to_vec()),
-            other => unexpected(&other),
-        }
-    }
-
-    /// Returns the capacity and its use, by an ordered operation. For administrators.
-    pub(crate) fn capacity(&self) -> Result<Capacity> {
-        match self.order(Operation::SetCapacity {
-            bytes: None,
-            inodes: None,
-            memory_bytes: None,
-        })? {
-            Response::Capacity(capacity) => Ok(capacity),
             other => unexpected(&other),
         }
     }

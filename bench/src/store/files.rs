@@ -138,14 +138,6 @@ impl Population {
         Ok(())
     }
 
-    /// Returns at most `count` directories, spread over the file system.
-    pub(super) fn directories(&self, client: &Client, count: usize) -> Result<Vec<Ino>> {
-        let all = self.files / DIRECTORY_FILES;
-        let count = count.min(all);
-        let directory = |number| client.lookup(self.top, &directory_name(number));
-        spread(all).take(count).map(directory).collect()
-    }
-
     /// Returns at most `count` files, spread over the file system. Files that were deleted and
     /// created again come last: in the state they are adjacent, in the order of their creation.
     pub(super) fn some_files(&self, client: &Client, count: usize) -> Result<Vec<Ino>> {

@@ -7,14 +7,11 @@ use serde::Serialize;
 use serde_json::Value;
 
 use super::amplification::Case;
-use super::checkpoint::{Checkpoints, Latencies};
-use super::contents::Contents;
 use super::files::{self, Size};
-use super::large::{self, Large, Location};
 use super::start::Starts;
 use crate::bytes::{self, Bytes};
 use crate::output::{right, table};
-use crate::stats::{Summary, percent};
+use crate::stats::percent;
 
 /// The whole report, as written to JSON.
 #[derive(Debug, Serialize)]
@@ -23,44 +20,22 @@ pub(super) struct Report {
     pub(super) settings: BTreeMap<&'static str, Value>,
     pub(super) files: Vec<Size>,
     pub(super) start: Option<Starts>,
-    pub(super) checkpoint: Option<Checkpoints>,
-    pub(super) large: Option<Large>,
     pub(super) amplification: Vec<Case>,
-    pub(super) memory: Option<Contents>,
 }
 
 impl Report {
     pub(super) fn new(settings: BTreeMap<&'static str, Value>) -> Self {
-        Self {
-            settings,
-            files: Vec::new(),
-            start: None,
-            checkpoint: None,
-            large: None,
-            amplification: Vec::new(),
-            memory: None,
-        }
+        Self { settings, files: Vec::new(), start: None, amplification: Vec::new() }
     }
 
     /// Draws the tables of each part that was measured.
     pub(super) fn tables(&self) -> String {
-        let [latencies, bytes] = self.checkpoint.as_ref().map_or([None, None], |checkpoint| {
-            [Some(latency_table(checkpoint)), Some(bytes_table(checkpoint))]
-        });
         let tables = [
             (!self.files.is_empty()).then(|| files_table(&self.files)),
-            latencies,
-            bytes,
             self.start.as_ref().map(start_table),
-            self.large.as_ref().map(large_table),
             (!self.amplification.is_empty()).then(|| amplification_table(&self.amplification)),
-            self.memory.as_ref().map(memory_table),
         ];
-        let mut texts: Vec<_> = tables.into_iter().flatten().map(|t| t.to_string()).collect();
-        let stopped = self.memory.as_ref().and_then(|memory| memory.stopped.as_ref());
-        texts.extend(
-            stopped.map(|why| format!("memory: stopped before all files were written: {why}")),
-        );
+        let texts: Vec<_> = tables.into_iter().flatten().map(|t| t.to_string()).collect();
         texts.join("\n")
     }
 }
@@ -93,39 +68,6 @@ fn compared(rate: Option<f64>, base: Option<f64>) -> String {
     }
 }
 
-fn latency_table(checkpoint: &Checkpoints) -> Table {
-    let title = format!("latency in ms, {} files", checkpoint.files);
-    let mut table = table([title.as_str(), "operations", "50 %", "99 %", "99.9 %", "max"]);
-    let mut row = |what: &str, latencies: &Latencies| {
-        let Latencies { count, p50_ms, p99_ms, p999_ms, max_ms, .. } = latencies;
-        let cells = [p50_ms, p99_ms, p999_ms, max_ms].map(|ms| format!("{ms:.2}"));
-        table.add_row([what.to_owned(), count.to_string()].into_iter().chain(cells));
-    };
-    row("with a checkpoint", &checkpoint.with);
-    row("the 16 after it", &checkpoint.after);
-    row("without", &checkpoint.without);
-    right(table, 1)
-}
-
-fn bytes_table(checkpoint: &Checkpoints) -> Table {
-    let title = format!("a checkpoint, {} files", checkpoint.files);
-    let mut table = table([title.as_str(), "written by the replica", "by the disk"]);
-    for cost in &checkpoint.bytes {
-        let written = cost.written;
-        let cells = [written.map(|it| it.replica), written.and_then(|it| it.disk)].map(spread);
-        table.add_row([format!("{} files changed", cost.changed)].into_iter().chain(cells));
-    }
-    right(table, 1)
-}
-
-/// Formats the median, and in brackets the minimum and maximum.
-fn spread(bytes: Option<Summary>) -> String {
-    let show = bytes::show;
-    bytes.map_or_else(dash, |Summary { median, min, max, .. }| {
-        format!("{} ({} – {})", show(median), show(min), show(max))
-    })
-}
-
 fn start_table(starts: &Starts) -> Table {
     let title = format!("seconds, {} files", starts.files);
     let mut table = table([title.as_str(), "median", "worst"]);
@@ -137,25 +79,6 @@ fn start_table(starts: &Starts) -> Table {
         let cells = [summary.median, summary.max].map(|seconds| format!("{seconds:.2}"));
         table.add_row([what.to_owned()].into_iter().chain(cells));
     }
-    right(table, 1)
-}
-
-fn large_table(large: &Large) -> Table {
-    let title = format!("MB/s, a file of {}", large.bytes);
-    let mut table = table([title.as_str(), "local", "bftfs", "ratio"]);
-    for (op, name) in [(large::Op::Write, "write and fsync"), (large::Op::Read, "read")] {
-        let rate = |location| Some(large.rates.get(&op)?.get(&location)?.median);
-        let (local, mount) = (rate(Location::Local), rate(Location::Mount));
-        let cell = |rate: Option<f64>| rate.map_or_else(dash, |rate| format!("{:.1}", rate / 1e6));
-        let ratio = mount.zip(local).map(|(mount, local)| format!("{:.2}", mount / local));
-        table.add_row([name.to_owned(), cell(local), cell(mount), ratio.unwrap_or_else(dash)]);
-    }
-    let mut row = |what: &str, bytes: Bytes| {
-        table.add_row([what.to_owned(), dash(), bytes.to_string(), dash()]);
-    };
-    row("resident memory with the file", large.memory.resident);
-    row("peak memory", large.memory.peak);
-    row("after it was removed", large.memory_removed.resident);
     right(table, 1)
 }
 
@@ -176,15 +99,6 @@ fn amplification_table(cases: &[Case]) -> Table {
     right(table, 1)
 }
 
-fn memory_table(contents: &Contents) -> Table {
-    let mut table = table(["contents", "resident memory", "peak memory"]);
-    for point in &contents.points {
-        let memory = [point.memory.resident, point.memory.peak].map(|bytes| bytes.to_string());
-        table.add_row([point.contents.to_string()].into_iter().chain(memory));
-    }
-    right(table, 1)
-}
-
 fn dash() -> String {
     "–".to_owned()
 }
@@ -198,14 +112,5 @@ mod tests {
         assert_eq!(compared(Some(50.4), Some(100.0)), "50 (50 %)");
         assert_eq!(compared(Some(50.4), None), "50");
         assert_eq!(compared(None, Some(1.0)), "–");
-    }
-
-    #[test]
-    fn only_what_was_measured_has_a_table() {
-        let mut report = Report::new(BTreeMap::new());
-        assert_eq!(report.tables(), "");
-        report.memory = Some(Contents { points: Vec::new(), stopped: Some("no room".to_owned()) });
-        let tables = report.tables();
-        assert!(tables.contains("resident memory") && tables.contains("no room"), "{tables}");
     }
 }

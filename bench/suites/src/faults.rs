@@ -14,7 +14,6 @@ use clap::Args;
 use serde_json::json;
 
 mod away;
-mod calm;
 mod disk;
 mod kill;
 mod lie;
@@ -35,9 +34,6 @@ pub struct FaultsOptions {
     /// Number of times that the primary is killed
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..=1000))]
     kills: u16,
-    /// Minutes of load without a fault
-    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u16).range(1..=240))]
-    minutes: u16,
     /// Faulty behaviours to test [default: all]
     #[arg(long, value_name = "ROLE,ROLE", value_delimiter = ',')]
     roles: Vec<Role>,
@@ -76,8 +72,6 @@ pub struct FaultsOptions {
 enum Part {
     /// The primary is killed under load
     Kill,
-    /// Nothing fails under load, so no primary should be suspected
-    Calm,
     /// A replica turns faulty under load
     Lie,
     /// A replica returns after it missed many operations
@@ -138,9 +132,6 @@ pub fn run(options: &FaultsOptions) -> Result<()> {
     let mut report = Report::new(settings);
     if options.wants(Part::Kill) {
         report.kill = Some(kill::measure(dir.path(), options.kills.into())?);
-    }
-    if options.wants(Part::Calm) {
-        report.calm = Some(calm::measure(dir.path(), options.minutes)?);
     }
     if options.wants(Part::Away) {
         report.away = Some(away::measure(dir.path(), options.absences, options.operations)?);

@@ -10,7 +10,7 @@ use anyhow::{Result, bail, ensure};
 use bftfs_dev::harness::output::RunPaths;
 use bftfs_dev::harness::progress::Progress;
 use bftfs_dev::harness::{local_disk, machine};
-use bftfs_dev::{DevCluster, MountGuard, MountMode, say};
+use bftfs_dev::{MountGuard, MountMode, say};
 use clap::Args;
 use serde_json::json;
 
@@ -97,7 +97,7 @@ pub fn run(options: &WorkloadsOptions, write_lua: fn(&Path) -> Result<()>) -> Re
         catalog::packages(&chosen).iter().for_each(say);
         return Ok(());
     }
-    let workspace = Workspace::new(options, None, |_| Ok(()), write_lua)?;
+    let workspace = Workspace::new(options, None, write_lua)?;
     let mut settings = machine::describe();
     settings.extend([
         ("mode", json!(options.mode.name())),
@@ -133,18 +133,16 @@ pub struct Workspace {
 }
 
 impl Workspace {
-    /// Starts a cluster, with the `programs` of a folder if given, and mounts it after `wait`.
+    /// Starts a cluster, with the `programs` of a folder if given, and mounts it.
     ///
     /// # Errors
     /// If one of these steps fails.
     pub fn new(
         options: &WorkloadsOptions,
         programs: Option<&Path>,
-        wait: fn(&DevCluster) -> Result<()>,
         write_lua: fn(&Path) -> Result<()>,
     ) -> Result<Self> {
         let testbed = Testbed::with_programs(&options.paths, programs)?;
-        wait(&testbed.cluster)?;
         let input = testbed.cluster.directory("input")?;
         write_lua(&input.join("lua"))?;
         let shell = Shell::new(&input, &testbed.cluster.directory("logs")?, options)?;

@@ -12,7 +12,6 @@ use serde_json::Value;
 
 use super::Position;
 use super::away::Away;
-use super::calm::Calm;
 use super::disk::Disks;
 use super::kill::Killed;
 use super::lie::Sample;
@@ -25,8 +24,6 @@ pub(super) struct Report {
     pub settings: BTreeMap<&'static str, Value>,
     /// The primary was killed.
     pub kill: Option<Killed>,
-    /// Nothing failed.
-    pub calm: Option<Calm>,
     /// A replica was absent.
     pub away: Option<Away>,
     /// A replica lost its disk.
@@ -63,7 +60,6 @@ impl Report {
     pub(super) fn tables(&self) -> String {
         let tables = [
             self.kill.as_ref().map(kill_table),
-            self.calm.as_ref().map(calm_table),
             self.away.as_ref().map(away_table),
             self.wiped.as_ref().map(wiped_table),
             self.disk.as_ref().map(disk_table),
@@ -120,16 +116,6 @@ fn kill_table(killed: &Killed) -> Table {
     };
     add("until the next call succeeds", &killed.resumed_ms);
     add("longest pause between two calls", &killed.pause_ms);
-    right(table, 1)
-}
-
-fn calm_table(calm: &Calm) -> Table {
-    let title = format!("nothing fails, {} minutes", calm.minutes);
-    let mut table = table([title.as_str(), ""]);
-    table.add_row(["calls", &calm.calls.to_string()]);
-    table.add_row(["longest pause between two calls", &format!("{:.0} ms", calm.pause_ms)]);
-    table.add_row(["suspicions", &calm.suspicions.values().sum::<u64>().to_string()]);
-    table.add_row(["view changes", &calm.views.to_string()]);
     right(table, 1)
 }
 
