@@ -43,7 +43,7 @@ apt-get() {
     for file; do
         name=${file%%_*}
         case $file in
-        ./*_0.4.0_*.deb) ln -sf "/mnt/old/$name" $links ;;
+        ./*_0.5.0_*.deb) ln -sf "/mnt/old/$name" $links ;;
         ./*.deb) rm -f "$links/$name" ;;
         esac
     done
