@@ -4,7 +4,6 @@ use std::collections::HashMap;
 
 use bftfs_config::text::shown;
 use bftfs_fs::{Ino, ROOT};
-use bftfs_net::text::shown;
 use bytes::Bytes;
 
 use crate::calls::Place;
