@@ -336,7 +336,8 @@ impl Reference {
         } else if mode & 0o010 != 0 && !(at.who.uid == 0 || in_group(at.who, gid)) {
             mode &= !0o2000;
         }
-        let may_be_delegated = kind == FileType::Directory && self.top(dir).is_none();
+        let may_be_delegated =
+            kind == FileType::Directory && parent.is_some() && self.top(dir).is_none();
         let ino = self.numbers.take(dir, may_be_delegated);
         let (uid, now) = (at.who.uid, at.now);
         let times = (now, now, now, now);

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use bftfs_fs::approvals::{REQUEST_NANOS, REQUESTS_MAX};
 use bftfs_fs::registry::client;
 use bftfs_fs::{
-    AdminRequest, Errno, FileSystem, Operation, Outcome, RegisteredClient, Response, Rule,
+    AdminRequest, Errno, FileSystem, LEVEL, Operation, Outcome, RegisteredClient, Response, Rule,
 };
 use bftfs_proto::auth::{PublicKey, Signer};
 use bftfs_proto::types::{ClientId, ReplicaId};
@@ -17,9 +17,14 @@ use super::harness::*;
 
 /// The first administrators have the numbers from 1.
 fn host(administrators: u32, needed: u32) -> Host {
+    host_at(LEVEL, administrators, needed)
+}
+
+/// Below level 4, an administrator has one request. `requests.rs` tests several.
+fn host_at(level: u32, administrators: u32, needed: u32) -> Host {
     let administrators = (1..=administrators).map(ClientId).collect();
     let plain = FileSystem::new(1 << 40, 1 << 20);
-    let mut host = Host::with(FileSystem { founders: 4, administrators, ..plain });
+    let mut host = Host::with(FileSystem { founders: 4, administrators, ..plain }).at_level(level);
     assert_eq!(ask(&mut host, 1, &Operation::SetApprovals { needed }), Ok(Response::Done));
     host
 }
@@ -64,7 +69,7 @@ pub(crate) fn revoke(id: u32) -> Operation {
 
 #[test]
 fn a_thief_of_one_key_changes_neither_replicas_nor_administrators() {
-    let mut host = host(3, 2);
+    let mut host = host_at(3, 3, 2);
     let thief = 3;
     for change in [
         replace(0, 10),
@@ -95,7 +100,7 @@ fn a_thief_of_one_key_changes_neither_replicas_nor_administrators() {
 
 #[test]
 fn a_change_is_made_when_enough_ask_for_exactly_that() {
-    let mut host = host(4, 3);
+    let mut host = host_at(3, 4, 3);
     assert_eq!(ask(&mut host, 1, &replace(0, 10)), requested(1, 3));
     assert_eq!(ask(&mut host, 2, &replace(0, 11)), requested(1, 3), "another key");
     assert_eq!(ask(&mut host, 3, &replace(0, 10)), requested(2, 3));
@@ -160,11 +165,16 @@ fn there_are_always_enough_administrators() {
     let too_many = Operation::SetApprovals { needed: most + 1 };
     assert_eq!(ask(many, 1, &too_many), Err(Errno::ERANGE));
     assert_eq!(ask(many, 1, &Operation::SetApprovals { needed: most }), Ok(Response::Done));
+}
+
+#[test]
+fn below_level_4_the_oldest_request_ends_for_one_too_many() {
+    let most = u32::try_from(REQUESTS_MAX).unwrap();
+    let many = &mut host_at(3, most + 1, most);
     for id in 1..=most + 1 {
         assert_eq!(ask(many, id, &replace(0, u8::try_from(id).unwrap())), requested(1, most));
     }
-    let first = requests(many).remove(0).administrator;
-    assert_eq!(first, ClientId(2), "the oldest request ended");
+    assert_eq!(requests(many)[0].administrator, ClientId(2));
 }
 
 #[test]
@@ -220,7 +230,7 @@ proptest! {
     fn administrators_get_what_a_simple_model_gives_them(
         steps in vec((1..=4_u32, 0..7_u32), 1..60),
     ) {
-        let mut host = host(4, 1);
+        let mut host = host_at(3, 4, 1);
         let mut model = Model { needed: 1, ..Model::default() };
         for (administrator, number) in steps {
             if number == 6 {

@@ -189,6 +189,11 @@ const fn rights(ino: Ino) -> Object {
     Object(ino.0 << 3 | 3)
 }
 
+/// That a home is not delegated.
+const fn shared(top: Ino) -> Object {
+    Object(top.0 << 3 | 7)
+}
+
 /// The record of client 1.
 const CLIENT: Object = Object(1 << 3 | 2);
 
@@ -231,7 +236,9 @@ fn an_operation_notes_whatever_its_outcome_depends_on_and_what_it_changes() {
         ),
         (Operation::Statfs, vec![], vec![]),
     ] {
-        let expected = (read.into_iter().chain([CLIENT]).collect(), changed.into_iter().collect());
+        let home = (operation != Operation::Statfs).then_some(shared(dir));
+        let expected =
+            (read.into_iter().chain([CLIENT]).chain(home).collect(), changed.into_iter().collect());
         assert_eq!(notes(operation.clone()), expected, "{operation:?}");
     }
 }

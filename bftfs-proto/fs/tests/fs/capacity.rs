@@ -166,7 +166,7 @@ fn contents_are_refused_while_a_correct_replica_reports_a_nearly_full_disk() {
 
     host.close(SessionId(71));
     assert_eq!(errno(host.root(write(ino, 0, "text"))), Errno::ENOSPC, "a later session says so");
-    host.close(SessionId(72));
+    report(&mut host, 3, 72, DiskSpace::Enough);
     host.make(write(ino, 0, "text"));
     report(&mut host, 3, 75, DiskSpace::Scarce);
     report(&mut host, 3, 76, DiskSpace::Enough);

@@ -89,7 +89,7 @@ fn a_reader_may_take_an_exclusive_flock() {
 
 #[test]
 fn a_lock_and_a_wait_from_level_1_end_by_operations_with_a_class() {
-    let mut host = Host::new();
+    let mut host = Host::new().at_level(1);
     let ino = host.make(create(ROOT, "f", 0o644)).ino;
     let refused = host.order(set(ino, whole(1, Write), Flock, false));
     assert_eq!(errno(refused), Errno::EOPNOTSUPP);

@@ -45,8 +45,10 @@ fn a_missing_key_is_found_whichever_it_is() {
     let host = full();
     let keys: Vec<Vec<u8>> = host.tree.prefix(&[]).map(|(key, _)| key.into()).collect();
     let tables: std::collections::BTreeSet<u8> = keys.iter().map(|key| key[0]).collect();
-    assert_eq!(tables, (1..=16).filter(|table| *table != 8).collect());
-    for key in keys {
+    // A sound state may lack a home, the level, the log, and the mark of an intact home.
+    let optional = [21, 22, 25, 27];
+    assert_eq!(tables, (1..=16).filter(|table| *table != 8).chain(optional).collect());
+    for key in keys.into_iter().filter(|key| !optional.contains(&key[0])) {
         let mut tree = host.tree.clone();
         tree.remove(&key);
         assert_ne!(check(&tree), [], "without {key:02x?}");

@@ -155,7 +155,7 @@ fn no_replica_gets_the_key_of_another_founder() {
     assert_eq!(ask(&mut joint(4), 1), Err(Errno::EEXIST));
     assert_eq!(ask(&mut joint(4), 10), requested(1, 2));
     let (administrators, plain) = (vec![ClientId(4)], FileSystem::new(9, 9));
-    let mut old = Host::with(FileSystem { founders: 4, administrators, ..plain });
+    let mut old = Host::with(FileSystem { founders: 4, administrators, ..plain }).at_level(1);
     assert_eq!(ask(&mut old, 1), Ok(Response::Done), "level 1 does not notice");
 }
 
@@ -206,7 +206,7 @@ fn log(host: &mut Host, after: u64) -> Vec<AdminLogEntry> {
 #[test]
 fn administrators_guard_a_cluster_from_level_2_on() {
     let administrators = vec![ClientId(1)];
-    let mut old = Host::with(FileSystem { administrators, ..FileSystem::new(9, 9) });
+    let mut old = Host::with(FileSystem { administrators, ..FileSystem::new(9, 9) }).at_level(1);
     for operation in [Operation::Guard, Operation::AdminLog { after: 0 }] {
         assert_eq!(ask(&mut old, 1, &operation), Err(Errno::EOPNOTSUPP));
         assert_eq!(ask(&mut owned(4), 7, &operation), Err(Errno::EPERM));

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bftfs_fs::{
     Attributes, Call, Credentials, DirectoryEntry, Effect, Errno, FileSystem, FileType, Ino, LEVEL,
-    OPERATION_STEPS_MAX, Operation, Outcome, RenameMode, Response, SetAttributes, Statistics, Time,
-    Touch, XattrMode, check, decode_outcome,
+    OPERATION_STEPS_MAX, Operation, Outcome, ROOT, RenameMode, Response, SetAttributes, Statistics,
+    Time, Touch, XattrMode, check, decode_outcome,
 };
 use bftfs_proto::contents::Contents;
 use bftfs_proto::message::Answer;
@@ -185,6 +185,12 @@ impl Host {
     /// Executes an operation as the superuser.
     pub(crate) fn root(&mut self, operation: Operation) -> Outcome {
         self.call(&root(), operation)
+    }
+
+    /// Moves a directory out of a home, so that the way up to its top takes a step for each one.
+    pub(crate) fn scatter(&mut self, top: Ino) {
+        self.make(mkdir(top, "moved", 0o755));
+        self.root(rename((top, "moved"), (ROOT, "moved"), RenameMode::Replace)).expect("moved");
     }
 
     pub(crate) fn getattr(&mut self, ino: Ino) -> Attributes {

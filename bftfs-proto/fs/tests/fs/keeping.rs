@@ -151,7 +151,7 @@ fn a_big_file_is_removed_bit_by_bit() {
     for _ in 0..4 {
         host.root(Operation::Null).expect("done");
     }
-    assert_eq!(host.tree.len(), 2, "superblock and root");
+    assert_eq!(host.tree.len(), 3, "superblock, level and root");
 }
 
 #[test]

@@ -22,6 +22,7 @@ fn next_level(operation: &Operation) -> u32 {
 fn host() -> Host {
     let plain = FileSystem::new(1 << 40, 1 << 20);
     Host::with(FileSystem { root_mode: 0o777, founders: 4, level_of: next_level, ..plain })
+        .at_level(1)
 }
 
 fn allocate(ino: Ino) -> Operation {
@@ -77,7 +78,7 @@ fn a_log_of_new_operations_is_executed_as_far_as_by_a_program_that_cannot_decode
     let mut unknown = known.to_vec();
     unknown[3] = 0x7f;
     let replay = |entry: &[u8]| {
-        let mut host = Host::new();
+        let mut host = Host::new().at_level(1);
         let make = Operation::MkdirDelegated { parent: ROOT, name: "d".into(), mode: 0o755 };
         host.order(make).expect("made");
         // More than the steps that one log may take.
@@ -93,7 +94,8 @@ fn a_log_of_new_operations_is_executed_as_far_as_by_a_program_that_cannot_decode
 /// A cluster with the administrators 1 to 3, whose first replicas have reported level 2.
 fn upgraded(founders: usize, reports: u32, needed: u32) -> Host {
     let administrators = (1..=3).map(ClientId).collect();
-    let mut host = Host::with(FileSystem { founders, administrators, ..host().service });
+    let mut host =
+        Host::with(FileSystem { founders, administrators, ..host().service }).at_level(1);
     host.order_as(ClientId(1), &Operation::SetApprovals { needed });
     (0..reports).for_each(|replica| report(&mut host, replica, 2));
     host

@@ -1,7 +1,7 @@
 //! Files that lose their last name while another session may have them open.
 
 use bftfs_fs::{
-    Errno, FileSystem, Ino, Lock, LockKind, Operation, RELEASES_MAX, ROOT, RegisteredClient,
+    Errno, FileSystem, Ino, LEVEL, Lock, LockKind, Operation, RELEASES_MAX, ROOT, RegisteredClient,
     RenameMode, Response, Rule,
 };
 use bftfs_proto::service::Service as _;
@@ -47,7 +47,11 @@ fn exists(host: &mut Host, ino: Ino) -> bool {
 
 /// A file system to which some sessions subscribe, with a file of four bytes.
 fn subscribed(sessions: &[u64]) -> (Host, Ino) {
-    let mut host = Host::new();
+    subscribed_at(LEVEL, sessions)
+}
+
+fn subscribed_at(level: u32, sessions: &[u64]) -> (Host, Ino) {
+    let mut host = Host::new().at_level(level);
     for session in sessions {
         assert_eq!(subscribe(&mut host, *session, u64::MAX), (0, vec![], false));
     }
@@ -197,25 +201,27 @@ fn many_files_are_listed_in_pages_and_freed_step_by_step() {
 
 #[test]
 fn a_subscriber_that_never_acknowledges_delays_removal_by_90_seconds_of_uptime() {
-    let (mut host, ino) = subscribed(&[1, 2]);
-    host.root(unlink(ROOT, "f")).expect("removed");
-    subscribe(&mut host, 1, 1);
-    // An outage of an hour.
-    host.time += 3600 * SECOND;
-    for _ in 0..6 {
-        assert_eq!(subscribe(&mut host, 2, 0).1, [ino], "listed again");
-        host.time += 10 * SECOND;
+    for (level, step_secs) in [(1, 30), (2, 1), (LEVEL, 1)] {
+        let (mut host, ino) = subscribed_at(level, &[1, 2]);
+        host.root(unlink(ROOT, "f")).expect("removed");
         subscribe(&mut host, 1, 1);
+        // An outage of an hour counts as one step of the clock.
+        host.time += 3600 * SECOND;
+        for _ in step_secs..90 {
+            assert_eq!(subscribe(&mut host, 2, 0).1, [ino], "listed again");
+            host.time += SECOND;
+            subscribe(&mut host, 1, 1);
+        }
+        assert!(!exists(&mut host, ino), "level {level}");
     }
-    assert!(!exists(&mut host, ino), "30 s for the hour, and then 60");
 }
 
 #[test]
 fn a_subscription_expires_after_90_seconds_and_can_be_renewed() {
     let (mut host, ino) = subscribed(&[1, 2]);
     host.root(unlink(ROOT, "f")).expect("removed");
-    for _ in 0..10 {
-        host.time += 10 * SECOND;
+    for _ in 0..100 {
+        host.time += SECOND;
         subscribe(&mut host, 1, 1);
     }
     assert!(!exists(&mut host, ino));
@@ -345,7 +351,7 @@ fn a_new_cluster_releases_what_sessions_of_the_old_one_held() {
 
 #[test]
 fn no_session_of_a_new_cluster_is_swept_for_one_of_the_old() {
-    let mut host = Host::new();
+    let mut host = Host::new().at_level(1);
     host.checked = false;
     let [locked, large, _] =
         ["locked", "large", "kept"].map(|name| host.make(create(ROOT, name, 0o644)).ino);

@@ -312,7 +312,7 @@ fn the_end_of_a_session_removes_its_locks_and_waits() {
     assert_eq!(locks.all(), [(Write, 0, 0)]);
     assert_eq!(locks.wait(C, Write, 0, 0), HELD);
     locks.host.close(SessionId(2));
-    assert_eq!(locks.host.tree.len(), 5, "superblock, root and the file with its two keys");
+    assert_eq!(locks.host.tree.len(), 6, "superblock, level, root, the file and its two keys");
 }
 
 #[test]

@@ -119,11 +119,11 @@ fn no_inode_can_be_lost_and_contents_only_from_level_4() {
     host.tree.mark_lost(&key(&host, INODES[0], 2));
     assert_ne!(check(&host.tree), []);
 
-    let mut host = Host::new();
+    let mut host = Host::new().at_level(3);
     let ino = host.make(create(ROOT, "f", 0o644)).ino;
     host.make(write(ino, 0, "x"));
     host.tree.mark_lost(&key(&host, CONTENTS[0], 0));
-    assert!(check(&host.tree)[0].to_string().contains("lost at level 1"));
+    assert!(check(&host.tree)[0].to_string().contains("lost at level 3"));
 }
 
 fn set(ino: Ino, name: &'static str, value: Vec<u8>) -> Operation {

@@ -87,11 +87,12 @@ fn one_replica_is_replaced_at_a_time() {
     assert_eq!(host.service.members(&host.tree, 1), Some(members));
     assert_eq!(host.service.members(&host.tree, 2), None);
     assert_eq!(voting_report(&host.tree, ReplicaId(2), 2), None);
-    // Only its own report counts.
-    host.order_as(ReplicaId(2).as_client(), &Operation::ReportVoting);
-    assert_eq!(list(&mut host).1, Some(ReplicaId(1)));
-    votes(&mut host, 1);
+    host.order_as(ReplicaId(1).as_client(), &Operation::ReportVoting);
+    assert_eq!(list(&mut host).1, Some(ReplicaId(1)), "that may be the former machine");
     take_effect(&mut host);
+    host.order_as(ReplicaId(2).as_client(), &Operation::ReportVoting);
+    assert_eq!(list(&mut host).1, Some(ReplicaId(1)), "only its own report counts");
+    votes(&mut host, 1);
     assert_eq!(set(&mut host, 2, 2, 12), Ok(Response::Done));
 }
 
@@ -125,8 +126,8 @@ fn the_last_replica_comes_and_goes() {
 fn a_wrong_change_of_a_replica_is_refused() {
     let mut host = host(4);
     set(&mut host, 1, 1, 11).unwrap();
-    votes(&mut host, 1);
     take_effect(&mut host);
+    votes(&mut host, 1);
     assert_eq!(set(&mut host, 4, 4, 14), Err(Errno::EINVAL), "there is no replica 4");
     assert_eq!(set(&mut host, 1, 1, 21), Err(Errno::ESTALE), "it has another key");
     assert_eq!(set(&mut host, 2, 2, 11), Err(Errno::EEXIST), "that is the key of replica 1");
@@ -161,8 +162,8 @@ fn former_keys_are_forgotten_only_when_nobody_needs_them() {
     let most = u8::try_from(FORMER_KEYS_MAX).unwrap();
     for change in 0..most {
         set(&mut host, 1, change, change + 1).unwrap();
-        votes(&mut host, 1);
         take_effect(&mut host);
+        votes(&mut host, 1);
     }
     assert_eq!(set(&mut host, 1, most, most + 1), Ok(Response::Done));
     let (members, _) = list(&mut host);
@@ -235,7 +236,7 @@ fn the_disk_of_a_former_replica_does_not_count() {
 
 #[test]
 fn the_full_disk_of_a_replica_that_was_removed_at_level_1_does_not_last() {
-    let mut host = host(5);
+    let mut host = host(5).at_level(1);
     let scarce = Operation::ReportDisk { space: DiskSpace::Scarce };
     let own = std::mem::replace(&mut host.session, SessionId(74));
     host.order_as(ReplicaId(4).as_client(), &scarce);

@@ -331,6 +331,7 @@ fn what_is_too_far_from_the_top_is_not_found() {
         at = host.make(mkdir(at, "d", 0o777)).ino;
         chain.push(at);
     }
+    host.scatter(top);
     let service = host.service.clone();
     let mut look = |ino| {
         let call = Call { credentials: root(), operation: Operation::Getattr { ino } }.encode();
@@ -450,7 +451,8 @@ fn records_are_bounded_and_checked() {
 
 #[test]
 fn the_registry_is_listed_in_pages_and_ends() {
-    let mut host = host();
+    // From level 2 on, revocations have room of their own.
+    let mut host = host().at_level(1);
     let context =
         |time| Context { client: ADMIN, session: SessionId(9), time: Wall(time), seq: Seq(0) };
     let revoke = |id| Operation::RevokeClient { client: ClientId(id) };
@@ -481,6 +483,7 @@ fn the_registry_is_listed_in_pages_and_ends() {
     }
     assert_eq!(listed, clients(&host.tree).collect::<Vec<_>>());
 
+    host.service.begin_at_level(&mut host.tree, 2);
     let record = RegisteredClient { rule: Some(Rule::default()), ..RegisteredClient::default() };
     let admitted = admin(&mut host, Operation::SetClient { client: ClientId(5), record });
     assert_eq!((admitted, admin(&mut host, revoke(5))), (Err(Errno::ENOSPC), Ok(Response::Done)));

@@ -5,10 +5,6 @@ use bftfs_proto::types::SessionId;
 
 use super::harness::{Host, create, errno, kept, link, mkdir, rmdir, unlink_kept, user, write};
 
-fn host() -> Host {
-    Host::new()
-}
-
 fn tmpfile(parent: Ino) -> Operation {
     Operation::Tmpfile { parent, mode: 0o640 }
 }
@@ -21,7 +17,7 @@ fn made(outcome: &Outcome) -> Ino {
 
 #[test]
 fn a_temporary_file_lives_until_it_is_released_or_its_session_ends() {
-    let mut host = host();
+    let mut host = Host::new();
     let (empty, directory) = (host.statistics(), host.getattr(ROOT));
     let [first, second] = [(); 2].map(|()| made(&host.root(tmpfile(ROOT))));
     for ino in [first, second] {
@@ -36,7 +32,7 @@ fn a_temporary_file_lives_until_it_is_released_or_its_session_ends() {
 
 #[test]
 fn only_its_session_names_a_temporary_file_and_only_once() {
-    let mut host = host();
+    let mut host = Host::new();
     let (ino, own) = (made(&host.root(tmpfile(ROOT))), host.session);
     host.session = SessionId(2);
     assert_eq!(host.root(Operation::Hold { inos: vec![ino] }), Ok(Response::Held { inos: vec![] }));
@@ -50,8 +46,8 @@ fn only_its_session_names_a_temporary_file_and_only_once() {
 
 #[test]
 fn a_temporary_file_needs_a_directory_that_may_be_changed_and_level_2() {
-    assert_eq!(errno(Host::new().order(tmpfile(ROOT))), Errno::EOPNOTSUPP);
-    let mut host = host();
+    assert_eq!(errno(Host::new().at_level(1).order(tmpfile(ROOT))), Errno::EOPNOTSUPP);
+    let mut host = Host::new();
     for (name, mode) in [("not to write", 0o755), ("not to search", 0o766)] {
         let directory = host.make(mkdir(ROOT, name, mode)).ino;
         assert_eq!(errno(host.call(&user(7, 7, &[]), tmpfile(directory))), Errno::EACCES);

@@ -23,6 +23,7 @@ fn deep(levels: usize) -> (Host, Ino) {
     for _ in 0..levels {
         at = host.make(mkdir(at, "d", 0o777)).ino;
     }
+    host.scatter(top);
     let rule = Some(Rule { subtree: Some(top), ..Rule::default() });
     let record = RegisteredClient { rule, ..RegisteredClient::default() };
     let confine = Operation::SetClient { client: GUEST, record };

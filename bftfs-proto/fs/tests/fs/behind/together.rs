@@ -213,7 +213,7 @@ fn a_log_keeps_no_file_outside_of_its_delegation_for_a_confined_client() {
 
 #[test]
 fn a_rule_that_was_narrowed_at_level_1_still_holds_at_level_2() {
-    let mut host = administered();
+    let mut host = administered().at_level(1);
     let (top, _) = delegate(&mut host);
     narrow(&mut host, Rule { read_only: true, ..Rule::default() });
     let changes = [create(top, "file", 0o4755)];
@@ -240,7 +240,7 @@ fn sparse_writes_of_a_released_mount_that_level_1_accepts_are_accepted_at_level_
 
 #[test]
 fn level_1_answers_a_read_of_level_2_as_a_program_that_cannot_decode_it() {
-    let host = Host::new();
+    let host = Host::new().at_level(1);
     let lock = Lock { start: 0, end: 0, kind: LockKind::Write, owner: 1, pid: 1 };
     let calls = [
         encode(&Operation::GetLockOf { ino: ROOT, lock, class: bftfs_fs::LockClass::Fcntl }),
@@ -293,7 +293,7 @@ fn a_holder_moves_no_directory_into_the_delegated_one_that_lies_within_it() {
 /// Mounts of release da18de4 log that.
 #[test]
 fn a_log_may_move_a_directory_back_below_the_delegated_one() {
-    let mut host = administered();
+    let mut host = administered().at_level(1);
     let older = host.make(mkdir(ROOT, "older", 0o755)).ino;
     let mut host = risen(host);
     let make = Operation::MkdirDelegated { parent: older, name: name("top"), mode: 0o755 };
