@@ -175,7 +175,8 @@ pub fn open(site: &Site, identity: &Owner, options: &DataOptions) -> Result<Open
         warn!("{torn}; it is dropped");
     }
     let (mut store, checkpoint) = Store::open(&site.sub("store"), seal, *options, lock.clone())?;
-    // Before the first upload: a directory that has begun to encrypt does so for good.
+    store.prepare()?;
+    // This takes room, and precedes the first upload: once begun, encryption is for good.
     IdentityFile::raise(disk, identity, store.format())?;
     store.start()?;
     let (journal, records) =
@@ -349,6 +350,7 @@ fn create_filled(
     let options = DataOptions { cold: cold.is_some(), ..options };
     let (mut store, _) = Store::open(&new, seal, options, lock.clone())?;
     let format = store.format();
+    store.prepare()?;
     store.start()?;
     let filled = write(&mut store).inspect_err(|_| store.finish_upload());
     let filled = filled.and_then(move |()| store.close_filled());

@@ -199,7 +199,7 @@ impl Store {
         Ok((store, found.newest.newest))
     }
 
-    /// Opens a store. [`Self::start`] must be called before checkpoints are written.
+    /// Opens a store. [`Self::prepare`] and [`Self::start`] must come before any checkpoint.
     pub(crate) fn open(
         site: &Site,
         seal: Seal,
@@ -209,8 +209,8 @@ impl Store {
         Found::read(site, seal, options, lock)?.open()
     }
 
-    /// Makes the data that was found durable and starts the tasks.
-    pub(crate) fn start(&mut self) -> Result<(), DataError> {
+    /// Makes the data that was found durable, and room on a full disk.
+    pub(crate) fn prepare(&mut self) -> Result<(), DataError> {
         let shared = self.shared.clone();
         let (disk, slot) = (&shared.disk, Superblock::slot_of(self.generation));
         if !disk.has_defect(StoreDefect::TrustCache) {
@@ -220,7 +220,13 @@ impl Store {
         if disk.has_defect(StoreDefect::ClearEarly) {
             std::mem::take(&mut self.obsolete).into_iter().for_each(|it| drop(self.remove(it)));
         }
-        self.free_leftovers().map_err(DataError::io("make room in", disk.dir()))?;
+        self.free_leftovers().map_err(DataError::io("make room in", disk.dir()))
+    }
+
+    /// Starts the tasks. Uploads begin, so the directory must have [`Self::format`].
+    pub(crate) fn start(&mut self) -> Result<(), DataError> {
+        let shared = self.shared.clone();
+        let disk = &shared.disk;
         if !shared.is_full() && shared.index().changed.needs_stamp() {
             let written = self.write_index(&shared.appender());
             written.map_err(DataError::io("write the index in", disk.dir()))?;

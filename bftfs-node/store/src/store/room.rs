@@ -8,6 +8,7 @@ use std::io;
 use tracing::warn;
 
 use super::Store;
+use crate::cold::report::ColdEncryption;
 use crate::device::StoreDefect;
 use crate::index::packs::Tier;
 use crate::tasks::clean::clean;
@@ -82,7 +83,9 @@ impl Store {
         while self.has_obsolete() {
             self.commit()?;
         }
-        let gets_room = shared.options.cold && shared.index().going_cold().next().is_some();
+        // No pack goes until the format has risen for encryption, which takes room itself.
+        let may_upload = shared.seal.encrypts || shared.encryption() == ColdEncryption::Off;
+        let gets_room = options.cold && may_upload && shared.index().going_cold().next().is_some();
         let has_room = gets_room || disk.has_free(options.headroom());
         if !has_room && shared.index().holds.end_transfer(u64::MAX) {
             warn!("the disk is full, so the interrupted state transfer begins anew");

@@ -259,7 +259,7 @@ fn what_is_written_after_a_checkpoint_was_held_is_cleaned() {
 }
 
 /// Has the store fetch 200 kB for the state at `seq`, and become idle.
-fn fetch(store: &mut Store, seq: u64) -> Vec<Block> {
+pub(super) fn fetch(store: &mut Store, seq: u64) -> Vec<Block> {
     let mut other = Tree::new();
     (0..100_u8).for_each(|n| other.insert(&[n], vec![n; 2000]));
     let fetched = other.seal().added;

@@ -255,3 +255,30 @@ fn a_pack_is_copied_out_with_its_secret_and_with_no_other() {
         assert!(lost == 1 + u64::from(encrypts) && out[STRIDE..] == pack[STRIDE..2 * STRIDE]);
     }
 }
+
+/// No pack can go cold until then, so waiting packs promise no room.
+#[test]
+fn a_full_disk_is_cleared_before_the_format_rises_for_encryption() {
+    let (dir, other) = (record::memory(), record::memory());
+    let ((mut store, _), mut world) = (open(dir.path()).unwrap(), World::new());
+    (0..10).for_each(|n| world.trees[1].insert(&[n], block(n).bytes));
+    world.write(&mut store).unwrap();
+    index::fetch(&mut store, 1000);
+    drop(store);
+
+    HAS_LINE.set(true);
+    let bucket = ColdRig::open(other.path()).bucket;
+    bucket.set(Mood::Down);
+    let site = Site { buckets: Some(Arc::new(bucket)), ..site(dir.path()) };
+    remember_settings(&site.disk.sub("store"), "/bucket".as_ref()).unwrap();
+    let no_room = DataOptions { pack_bytes: 1 << 60, cold: true, others: true, ..options() };
+    record::start(dir.path());
+    drop(data::open(&site, &IDENTITY, &no_room).unwrap());
+    let changes = record::take(dir.path());
+    let rises = |it: &_| matches!(it, DiskChange::Create(path) if path.ends_with("identity.next"));
+    let before = &changes[..changes.iter().position(rises).unwrap()];
+    let removed = before.iter().filter(
+        |it| matches!(it, DiskChange::Remove(path) if path.extension() == Some("pack".as_ref())),
+    );
+    assert!(removed.count() >= 5, "the packs of the transfer are still there");
+}
