@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use bftfs_certs::joint::Founding;
 use bftfs_config::{ClusterFile, Identity};
 use bftfs_proto::level::LEVEL;
 use bftfs_proto::types::{ClientId, ReplicaId};
@@ -300,4 +301,17 @@ fn a_cluster_begins_at_the_newest_level_and_a_new_id_has_level_2() {
         done(&all.dir(name), &["new-id"]);
     }
     assert_eq!(["east", "west"].map(|name| all.cluster(name).level()), [2, 2]);
+}
+
+#[test]
+fn founding_again_keeps_the_level_of_an_earlier_release() {
+    let all = Founders::new();
+    let files = NAMES.map(|name| all.file(name));
+    let older = Founding { level: Some(5), memory_bytes: 12 << 30, ..Founding::named("example") };
+    let older =
+        bftfs_certs::joint::found(&all.dir("east"), &older, &files.clone().map(PathBuf::from), 365);
+    let [repeated, newest] = ["east", "west"].map(|name| all.found(name, &files));
+    assert_eq!(all.cluster("east").id, older.unwrap().id, "a repetition keeps the level");
+    assert_eq!(["east", "west"].map(|name| all.cluster(name).level()), [5, LEVEL]);
+    assert_ne!(repeated, newest, "founders notice that they differ");
 }
