@@ -340,7 +340,13 @@ fn run(cluster: &Path, id: u32, keys: &Path, data: &Path) -> Result<String> {
     refused("bftfs-node", &arguments.each_ref().map(String::as_str))
 }
 
-fn arguments(verb: &str, cluster: &Path, id: u32, keys: &Path, data: &Path) -> [String; 11] {
+pub(crate) fn arguments(
+    verb: &str,
+    cluster: &Path,
+    id: u32,
+    keys: &Path,
+    data: &Path,
+) -> [String; 11] {
     let path = |path: &Path| path.display().to_string();
     [
         verb.into(),

@@ -4,16 +4,21 @@
 //! is new. `long.rs` has the tests with the programs of a real release.
 
 use std::fs::{self, File};
+use std::ops::Range;
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use bftfs_dev::{MountMode, wait_until};
+use bftfs_certs::{ClusterPlan, init_at_level};
+use bftfs_dev::{MountMode, command, free_ports, wait_until};
 use bftfs_proto::level::LEVEL;
 use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::Errno;
 use tempfile::TempDir;
 
+use crate::admin::admin;
 use crate::lab::{Lab, with_more_options, with_options};
+use crate::refusals::arguments;
 use crate::timing::bound;
 use crate::workload::Load;
 
@@ -37,12 +42,7 @@ fn newer_replicas_work_beside_older_ones() {
             let load = Load::start(mount.point());
             for id in 0..4 {
                 ensure!(allocate() == Err(Errno::OPNOTSUPP), "replica {id} does not know this");
-                lab.cluster.install(id, Some(newer.path()))?;
-                lab.cluster.restart(id)?;
-                ensure!(
-                    wait_until(bound(PATIENCE), || is_ready(lab, id)),
-                    "replica {id} is not ready"
-                );
+                upgrade(lab, id..id + 1, &newer)?;
             }
             ensure!(wait_until(bound(PATIENCE), || allocate().is_ok()), "all replicas know it now");
             let ledger = load.stop();
@@ -62,6 +62,53 @@ fn newer_replicas_work_beside_older_ones() {
             Ok(())
         },
     );
+}
+
+/// Runs `test` on a cluster at level 4, whose programs have that level too.
+fn at_level_4(test: impl FnOnce(&Lab) -> Result<()>) {
+    let found = |dir: &Path| {
+        let (port, clients) = (free_ports(4)?, vec!["dev".into()]);
+        let file =
+            init_at_level(&ClusterPlan { port, clients, ..ClusterPlan::development(dir) }, 4)?;
+        for id in 0..4 {
+            let own = dir.join(format!("replica-{id}"));
+            let format = arguments("format", &file.path, id, &own, &own.join("data"));
+            ensure!(command("bftfs-node", None)?.args(format).status()?.success(), "replica {id}");
+        }
+        Ok(())
+    };
+    let old = release(4).expect("programs");
+    with_options(
+        |options| {
+            found(&options.dir).expect("a cluster");
+            options.programs = Some(old.path().into());
+        },
+        test,
+    );
+}
+
+/// Gives these replicas the program in `folder`.
+fn upgrade(lab: &Lab, ids: Range<u32>, folder: &TempDir) -> Result<()> {
+    for id in ids {
+        lab.cluster.install(id, Some(folder.path()))?;
+        lab.cluster.restart(id)?;
+        ensure!(wait_until(bound(PATIENCE), || is_ready(lab, id)), "replica {id} is not ready");
+    }
+    Ok(())
+}
+
+#[test]
+fn replicas_of_the_last_release_are_raised_to_its_level() {
+    let newer = release(5).expect("programs");
+    at_level_4(|lab| {
+        let field = |name| lab.cluster.counters(0).ok()?.other.get(name).cloned();
+        upgrade(lab, 0..3, &newer)?;
+        let are_reported = || field("below_level") == Some([3].into());
+        ensure!(wait_until(bound(PATIENCE), are_reported), "{:?}", field("below_level"));
+        admin(lab, &["raise-level"])?;
+        ensure!(wait_until(bound(PATIENCE), || field("agreed_level") == Some(5.into())));
+        Ok(())
+    });
 }
 
 fn is_ready(lab: &Lab, id: u32) -> bool {

@@ -331,16 +331,14 @@ fn two_administrators_raise_the_level_without_a_replica_that_never_reports() {
     let asked: Value = serde_json::from_slice(&asked.stdout).unwrap();
     let change = asked["change"].as_str().unwrap();
     let waiting = done(&cluster, &["approvals"]);
-    for part in
-        [change, &format!("raise the level to {LEVEL}"), "counts as faulty", "asked for by alice"]
-    {
+    for part in [change, "raise the level to 5", "counts as faulty", "asked for by alice"] {
         assert!(waiting.contains(part), "{part}: {waiting}");
     }
     assert_eq!(cluster.wait_until(0, |_| true)["agreed_level"], 1);
 
     let said = done(&cluster, &["approve", change]);
-    let risen = format!("the cluster is at level {LEVEL}\nreplica 3 has not reported");
-    assert!(said.contains(&risen), "{said}");
+    assert!(said.contains("the cluster is at level 5\nreplica 3 has not reported"), "{said}");
+    assert_eq!(admin(&cluster, "alice", &["raise-level"]).status.code(), Some(3), "the next level");
     assert_eq!(
         done(&cluster, &["raise-level", "--json"]),
         format!("{{\"below\":[3],\"level\":{LEVEL}}}\n")

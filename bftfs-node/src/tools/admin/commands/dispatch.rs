@@ -5,7 +5,6 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use bftfs_config::input::parse_count;
-use bftfs_fs::LEVEL;
 use bftfs_fs::history::HistoryChange;
 use clap::{Args, Subcommand};
 
@@ -92,8 +91,9 @@ enum Command {
     /// List the latest changes, with who asked for and who approved each
     Log,
     /// Raise the cluster to the level of this program, although up to f replicas have not reported
-    /// it. One that still runs an older program then counts as faulty: stop it first. When all have
-    /// reported a level, the cluster rises to it by itself
+    /// it. One that still runs an older program then counts as faulty: stop it first. A cluster
+    /// below level 5 rises only to that: run this again for more. When all have reported a level,
+    /// the cluster rises to it by itself
     RaiseLevel,
     /// Show the capacity of the file system and its use, or change it. Options that are not given
     /// stay unchanged; bytes and inodes are never set below what is in use or reserved
@@ -171,7 +171,7 @@ pub(crate) fn run(admin: Admin) -> anyhow::Result<ExitCode> {
         Command::Guard => guard::guard(session),
         Command::Log => guard::show_log(session, json),
         Command::Withdraw(which) => approvals::withdraw(session, &which),
-        Command::RaiseLevel => level::raise_level(session, LEVEL, json),
+        Command::RaiseLevel => level::raise_level(session, level::next(session)?, json),
         Command::Capacity { bytes, inodes, memory } => capacity(session, bytes, inodes, memory),
         Command::Snapshot { command } => history::snapshot(session, command, json),
         Command::Receipt(receipt) => receipt::receipt(session, &receipt, json),
