@@ -8,6 +8,7 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use bftfs_client::{Connection, await_level, undelegated};
 use bftfs_config::input::printable;
 use bftfs_config::{ClusterFile, Identity};
 use bftfs_fs::{Call, Credentials, Operation};
@@ -32,7 +33,7 @@ const OUTDATED: &str = "of the changes of replicas, and cannot be written. After
     `bftfs-node admin set NAME --out FILE`";
 
 /// Prints which replicas answer, and how fast the cluster and the mount do. Returns whether the
-/// cluster works.
+/// cluster works and has the level that a mount needs.
 ///
 /// # Errors
 /// If a file cannot be used.
@@ -60,6 +61,11 @@ pub fn run(cli: &Cli) -> anyhow::Result<bool> {
         Ok(_) => say(&format!("cluster      {name} agrees on a call in {took:.1?}")),
         Err(failure) => say(&format!("cluster      {name} does not answer: {failure}")),
     }
+    let connection = Connection::new(&client, PATIENCE, undelegated(PATIENCE));
+    let may_mount = answer.is_ok()
+        && await_level(&connection, Duration::ZERO)
+            .inspect_err(|why| say(&format!("level        {why}")))
+            .is_ok();
     say(&format!("mount        {}", directory(&cli.mountpoint)));
     say(&format!("kernel       {}", kernel(&uname().release().to_string_lossy())));
     if let Some(warning) = request_timeout::warning() {
@@ -73,7 +79,7 @@ pub fn run(cli: &Cli) -> anyhow::Result<bool> {
     }
     // Otherwise the session expires.
     let _closed = client.close_blocking();
-    Ok(answer.is_ok())
+    Ok(may_mount)
 }
 
 /// If a reader such as head(1) has left, the session is still closed, and the exit status is true.

@@ -99,7 +99,7 @@ pub struct Cli {
     pub log: Option<PathBuf>,
     /// Mount nothing, but report which replicas answer, and how fast the cluster and a mount on
     /// this directory do. It takes that mount's cluster file and key, unless an option names
-    /// others. Exit status 32 if the cluster does not work.
+    /// others. Exit status 32 if the cluster does not work, or its level is too low.
     #[arg(long, conflicts_with = "daemon")]
     pub check: bool,
     /// Set by `--daemon` in the process that serves: its standard output is a pipe to the process

@@ -17,7 +17,7 @@ use rustix::io::Errno;
 use tempfile::TempDir;
 
 use crate::admin::admin;
-use crate::lab::{Lab, with_more_options, with_options};
+use crate::lab::{Lab, short_timeout, with_more_options, with_options};
 use crate::refusals::arguments;
 use crate::timing::bound;
 use crate::workload::Load;
@@ -95,6 +95,32 @@ fn upgrade(lab: &Lab, ids: Range<u32>, folder: &TempDir) -> Result<()> {
         ensure!(wait_until(bound(PATIENCE), || is_ready(lab, id)), "replica {id} is not ready");
     }
     Ok(())
+}
+
+#[test]
+fn a_mount_and_its_check_refuse_level_4_and_work_after_the_rise() {
+    const REASON: &str = "the cluster is below level 5";
+    let newer = release(5).expect("programs");
+    at_level_4(|lab| {
+        let ([cluster, certificate, key], point) =
+            (lab.cluster.client_files("dev"), lab.directory("point")?);
+        let run = |more: &[&str]| -> Result<_> {
+            let mut mount = command("bftfs-mount", None)?;
+            mount.arg("--cluster").arg(&cluster).arg("--cert").arg(&certificate);
+            let output = mount.arg("--key").arg(&key).args(more).arg(&point).output()?;
+            Ok((output.status.code(), String::from_utf8([output.stdout, output.stderr].concat())?))
+        };
+        for more in [&["--daemon", "--connect-timeout", &short_timeout()][..], &["--check"]] {
+            let (status, said) = run(more)?;
+            ensure!(status == Some(32) && said.contains(REASON), "{more:?}: {status:?}: {said}");
+        }
+        upgrade(lab, 0..4, &newer)?;
+        let mount = lab.mount("mnt", MountMode::Strict)?;
+        fs::write(mount.point().join("file"), "text")?;
+        let (status, said) = run(&["--check"])?;
+        ensure!(status == Some(0) && !said.contains(REASON), "{status:?}: {said}");
+        Ok(())
+    });
 }
 
 #[test]
