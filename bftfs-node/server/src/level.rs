@@ -11,7 +11,7 @@ use bftfs_state::Tree;
 #[cfg(feature = "byzantine")]
 static PRETENDED: OnceLock<u32> = OnceLock::new();
 
-/// Pretends to be the program of this level from now on, where fallocate(2) is new at the next.
+/// Pretends to be the program of this level from now on. fallocate(2) then needs `LEVEL + 1`.
 #[cfg(feature = "byzantine")]
 pub(crate) fn pretend(level: u32) {
     let _ = PRETENDED.set(level);

@@ -11,7 +11,7 @@ pub const FORMAT: u32 = ENCRYPTING_FORMAT;
 pub(crate) const ENCRYPTING_FORMAT: u32 = 6;
 /// The format of any other directory, once a replica has run on it.
 pub(crate) const COLD_FORMAT: u32 = 5;
-/// The format of a directory up to release 0.2.0, and of each file that has not changed since.
+/// The format that releases have left below level 3, and of each file that is unchanged since.
 pub(crate) const BASE_FORMAT: u32 = 4;
 /// The format of release 0905bbe, which is only exported.
 pub const FIRST_FORMAT: u32 = 2;
