@@ -90,7 +90,7 @@ fn the_objects_of_one_tag_are_listed_in_pages() {
         let pages = successors(Some(bucket.list_page("tag", None).unwrap()), |page| {
             page.next.clone().map(|next| bucket.list_page("tag", Some(next)).unwrap())
         });
-        assert_eq!(pages.flat_map(|page| page.names).collect::<Vec<_>>(), names);
+        assert_eq!(pages.flat_map(|page| page.objects).map(|it| it.0).collect::<Vec<_>>(), names);
     }
 }
 

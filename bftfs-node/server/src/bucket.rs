@@ -1,12 +1,12 @@
-//! Where a replica keeps its cold packs: an S3 bucket, or a directory on slow disks.
+//! An S3 bucket for cold packs or backups, or a directory on slow disks for cold packs.
 //!
-//! Nothing here verifies bytes. The store does, by their digests.
+//! Nothing here verifies bytes. The callers do, by their digests.
 
 mod answers;
+mod backups;
 mod credentials;
 mod directory;
 mod http;
-pub mod objects;
 mod s3;
 mod settings;
 #[cfg(test)]
@@ -26,9 +26,10 @@ use nix::sys::signal::{SigSet, Signal};
 use parking_lot::RwLock;
 use tokio::runtime::{self, Handle};
 use tokio::sync::oneshot;
+use tokio::time::timeout;
 
+pub use self::backups::BackupSettings;
 use self::directory::Directory;
-use self::objects::{ObjectError, ObjectFailure, ObjectListing};
 use self::s3::S3;
 pub use self::settings::ColdSettings;
 use self::settings::Place;
@@ -58,23 +59,28 @@ pub struct Bucket {
     place: String,
     backend: Arc<Backend>,
     timeout: Duration,
+    /// Whether errors name the call. Backups do that themselves, where it is not clear already.
+    names_calls: bool,
     runtime: Handle,
     /// The runtime ends, and drops its tasks, when this sender is dropped.
     running: RwLock<Option<oneshot::Sender<()>>>,
 }
 
 impl Bucket {
-    /// Prepares for calls. It touches neither the network nor the directory.
-    pub fn open(settings: &ColdSettings) -> anyhow::Result<Self> {
-        let place = settings.place.to_string();
-        let backend = match &settings.place {
+    /// Prepares for the calls of cold packs. It touches neither the network nor the directory.
+    pub fn open(ColdSettings { place, .. }: &ColdSettings) -> anyhow::Result<Self> {
+        let backend = match place {
             Place::Directory(path) => Directory::new(path).map(Backend::Directory),
             Place::S3(server) => S3::for_cold_packs(server).map(Backend::S3),
         };
-        let backend = Arc::new(backend.with_context(|| format!("cannot use {place}"))?);
+        Self::start(place, backend.with_context(|| format!("cannot use {place}"))?)
+    }
+
+    fn start(place: &Place, backend: Backend) -> anyhow::Result<Self> {
         let (running, ended) = oneshot::channel();
-        let runtime = start_runtime(ended).context("cannot start the thread for cold packs")?;
-        Ok(Self { place, backend, timeout: TIMEOUT, runtime, running: RwLock::new(Some(running)) })
+        let runtime = start_runtime(ended).context("cannot start the thread for the bucket")?;
+        let (place, backend, running) = (place.to_string(), backend.into(), Some(running).into());
+        Ok(Self { place, backend, timeout: TIMEOUT, names_calls: true, runtime, running })
     }
 
     /// The caller does the first step, in which an upload is hashed. On the thread that all calls
@@ -96,17 +102,19 @@ impl Bucket {
         bytes: u64,
         work: impl FnOnce(Arc<Backend>, String) -> F,
     ) -> Result<T, BucketError> {
-        let work = in_time(self.timeout, bytes, work(Arc::clone(&self.backend), name.to_owned()));
-        let (done, outcome) = mpsc::channel();
-        self.begin(async move { done.send(work.await).is_ok() });
+        let limit = self.timeout + Duration::from_secs(bytes / BYTES_PER_SECOND_MIN);
+        let late = move |_| Err(BucketError::Unavailable(format!("timed out after {limit:?}")));
+        let (work, (done, outcome)) = (work(self.backend.clone(), name.into()), mpsc::channel());
+        self.begin(
+            async move { done.send(timeout(limit, work).await.unwrap_or_else(late)).is_ok() },
+        );
         let stopping = |_| Err(BucketError::unavailable("the replica is stopping"));
-        let outcome = outcome.recv().unwrap_or_else(stopping);
-        outcome.map_err(|mut error| {
-            use BucketError::{Broken, Lost, Refused, Unavailable};
-            let (Lost(why) | Unavailable(why) | Broken(why) | Refused(why)) = &mut error;
-            *why = format!("cannot {verb} {name} in {self}: {why}");
-            error
-        })
+        match outcome.recv().unwrap_or_else(stopping) {
+            Err(error) if self.names_calls => {
+                Err(error.reworded(|why| format!("cannot {verb} {name} in {self}: {why}")))
+            }
+            outcome => outcome,
+        }
     }
 }
 
@@ -121,7 +129,7 @@ impl BucketCalls for Bucket {
         self.call("write", name, bytes.len() as u64, |backend, name| async move {
             match &*backend {
                 Backend::Directory(directory) => directory.put(&name, bytes).await,
-                Backend::S3(s3) => Ok(s3.put(&name, bytes).await?),
+                Backend::S3(s3) => s3.put(&name, bytes).await,
             }
         })
     }
@@ -132,7 +140,7 @@ impl BucketCalls for Bucket {
             match &*backend {
                 _ if asked == 0 => Ok(Bytes::new()),
                 Backend::Directory(directory) => directory.get(&name, range).await,
-                Backend::S3(s3) => Ok(s3.get(&name, range).await?),
+                Backend::S3(s3) => s3.get(&name, range).await,
             }
         })
     }
@@ -141,22 +149,16 @@ impl BucketCalls for Bucket {
         self.call("delete", name, 0, |backend, name| async move {
             match &*backend {
                 Backend::Directory(directory) => directory.delete(&name).await,
-                Backend::S3(s3) => Ok(s3.delete(&name).await?),
+                Backend::S3(s3) => s3.delete(&name).await,
             }
         })
     }
 
-    fn list_page(&self, tag: &str, from: Option<String>) -> Result<NamePage, BucketError> {
-        self.call("list", tag, 0, |backend, tag| async move {
+    fn list_page(&self, folder: &str, from: Option<String>) -> Result<NamePage, BucketError> {
+        self.call("list", folder, 0, |backend, folder| async move {
             match &*backend {
-                Backend::Directory(directory) => directory.list_page(&tag).await,
-                Backend::S3(s3) => {
-                    let ObjectListing { objects, next } = s3.list(&tag, from).await?;
-                    Ok(NamePage {
-                        names: objects.into_iter().map(|(name, _)| name).collect(),
-                        next,
-                    })
-                }
+                Backend::Directory(directory) => directory.list_page(&folder).await,
+                Backend::S3(s3) => s3.list_page(&folder, from).await,
             }
         })
     }
@@ -164,18 +166,6 @@ impl BucketCalls for Bucket {
     fn close(&self) {
         self.running.write().take();
     }
-}
-
-/// Gives a call that moves so many bytes its time.
-async fn in_time<T, E: From<ObjectError>>(
-    timeout: Duration,
-    bytes: u64,
-    call: impl Future<Output = Result<T, E>>,
-) -> Result<T, E> {
-    let limit = timeout + Duration::from_secs(bytes / BYTES_PER_SECOND_MIN);
-    let late =
-        |_| ObjectError { kind: ObjectFailure::Busy, why: format!("timed out after {limit:?}") };
-    tokio::time::timeout(limit, call).await.map_err(late)?
 }
 
 /// The thread makes and drops the runtime, since the caller may be inside another.

@@ -1,4 +1,4 @@
-//! The third way out of this package: the bucket for cold packs.
+//! The third way out of this package: the bucket for cold packs. Backups use the same calls.
 
 use std::ops::Range;
 use std::path::Path;
@@ -10,7 +10,8 @@ use bytes::Bytes;
 
 /// Objects by name. Calls block, and any number of threads may make them at once.
 ///
-/// A name is `TAG/REST`, where the tag is that of the replica's data directory.
+/// A name is `FOLDER/REST`. The folder of cold packs is the tag of the replica's data directory.
+/// A change that fails may still take effect, and it is the caller who tries again.
 pub trait BucketCalls: fmt::Debug + fmt::Display + Send + Sync {
     /// Notes that an earlier run has stored objects under `tag`. A directory without that
     /// subdirectory is then taken for an unmounted disk, and not written.
@@ -21,17 +22,20 @@ pub trait BucketCalls: fmt::Debug + fmt::Display + Send + Sync {
     fn get(&self, name: &str, range: Range<u64>) -> Result<Bytes, BucketError>;
     /// Removes an object, if it exists.
     fn delete(&self, name: &str) -> Result<(), BucketError>;
-    /// Lists some of the objects below a tag. `from` is the `next` of the page before.
-    fn list_page(&self, tag: &str, from: Option<String>) -> Result<NamePage, BucketError>;
+    /// Lists some of the objects in a folder. `from` is the `next` of the page before.
+    fn list_page(&self, folder: &str, from: Option<String>) -> Result<NamePage, BucketError>;
     /// Makes present and later calls fail at once. A present one may still take effect.
     fn close(&self) {}
 }
 
-/// A part of the listing of a tag.
+/// The size of an object or a file, and the seconds and nanoseconds of its last change.
+pub type Stamp = (u64, i64, i64);
+
+/// A part of the listing of a folder.
 #[derive(Debug, Default)]
 pub struct NamePage {
-    /// The names of objects, each without `TAG/`.
-    pub names: Vec<String>,
+    /// The names, each without `FOLDER/`. A directory of cold packs gives zeros as their stamps.
+    pub objects: Vec<(String, Stamp)>,
     /// Where the listing goes on, unless this is its end.
     pub next: Option<String>,
 }
@@ -88,6 +92,20 @@ impl BucketError {
     /// Any other failure.
     pub fn unavailable(why: impl fmt::Display) -> Self {
         Self::Unavailable(why.to_string())
+    }
+
+    /// Whether it is an answer about the object, which no further attempt changes.
+    pub fn is_lost(&self) -> bool {
+        matches!(self, Self::Lost(_))
+    }
+
+    /// The same failure in other words.
+    #[must_use]
+    pub fn reworded(mut self, words: impl FnOnce(&str) -> String) -> Self {
+        let (Self::Lost(why) | Self::Unavailable(why) | Self::Broken(why) | Self::Refused(why)) =
+            &mut self;
+        *why = words(why);
+        self
     }
 }
 

@@ -8,7 +8,7 @@ use bftfs_certs::renew_id;
 use bftfs_dev::{DevCluster, UpOptions};
 use bftfs_fs::{Call, Credentials, Ino, Operation, ROOT, decode_outcome};
 use bftfs_net::ClientHandle;
-use bftfs_node_server::bucket::objects::{BackupSettings, ObjectCalls as _, S3Objects};
+use bftfs_node_server::bucket::BackupSettings;
 use bftfs_proto::client::How;
 use rustix::fs::{CWD, Mode, mkfifoat};
 use rustix::process::{Pid, Signal, kill_process};
@@ -61,10 +61,10 @@ fn encrypted_backups_work_alike_and_have_no_name_or_contents() {
 }
 
 fn count_marks(settings: &Path, below: &str) -> usize {
-    let objects = S3Objects::open(&BackupSettings::load(settings).unwrap()).unwrap();
+    let objects = BackupSettings::load(settings).unwrap().open().unwrap();
     let mut marks = 0;
     for folder in ["backups", "packs"].map(|name| format!("{below}{name}")) {
-        let listing = objects.list(&folder, None).unwrap();
+        let listing = objects.list_page(&folder, None).unwrap();
         assert!(listing.next.is_none() && listing.objects.len() >= 4, "{listing:?}");
         for (name, (len, ..)) in listing.objects {
             let bytes = objects.get(&format!("{folder}/{name}"), 0..len).unwrap();

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tracing::{info, warn};
 
-use super::objects::{ObjectError, ObjectFailure};
+use super::BucketError;
 use super::settings::{ColdSettings, Credentials, Place, Server};
 
 /// How often the file is read, and how long a refused call waits for it.
@@ -43,14 +43,14 @@ impl Client {
     }
 
     /// An error may quote a header or a listing, in which the server may echo the request.
-    fn hide(&self, ObjectError { kind, mut why }: ObjectError) -> ObjectError {
+    fn hide(&self, error: BucketError) -> BucketError {
         let Credentials { access_key, secret_key, session_token } = &self.credentials;
-        for secret in session_token.iter().chain([secret_key, access_key]) {
-            if secret.0.len() >= HIDDEN_BYTES_MIN {
-                why = why.replace(&secret.0, "(secret)");
-            }
-        }
-        ObjectError { kind, why: why.chars().take(REASON_CHARS_MAX).collect() }
+        let secrets = session_token.iter().chain([secret_key, access_key]);
+        let long = secrets.filter(|secret| secret.0.len() >= HIDDEN_BYTES_MIN);
+        error.reworded(|why| {
+            let hidden = long.fold(why.to_owned(), |why, it| why.replace(&it.0, "(secret)"));
+            hidden.chars().take(REASON_CHARS_MAX).collect()
+        })
     }
 }
 
@@ -84,10 +84,10 @@ impl Clients {
     }
 
     /// Repeats a refused request, which has had no effect, with the other credentials there are.
-    pub(super) async fn call<T, F: Future<Output = Result<T, ObjectError>>>(
+    pub(super) async fn call<T, F: Future<Output = Result<T, BucketError>>>(
         &self,
         request: impl Fn(AmazonS3) -> F,
-    ) -> Result<T, ObjectError> {
+    ) -> Result<T, BucketError> {
         let (first, second) = {
             let Known { in_force, former, newest, is_trial_due } = &mut *self.known.lock();
             if take(is_trial_due) && !Arc::ptr_eq(newest, in_force) {
@@ -97,12 +97,12 @@ impl Clients {
             }
         };
         let refusal = match self.attempt(&first, request(first.bucket.clone())).await {
-            Err(error) if error.kind == ObjectFailure::Refused => error,
+            Err(error @ BucketError::Refused(_)) => error,
             outcome => return outcome,
         };
         if !Arc::ptr_eq(&first, &second) {
             let outcome = self.attempt(&second, request(second.bucket.clone())).await;
-            if !outcome.as_ref().is_err_and(|error| error.kind == ObjectFailure::Refused) {
+            if !matches!(outcome, Err(BucketError::Refused(_))) {
                 let warn = || warn!("the bucket's former credentials stay in use: {refusal}");
                 first.warning.call_once(warn);
                 return outcome;
@@ -118,17 +118,16 @@ impl Clients {
         if is_read {
             return Err(refusal);
         }
-        let why = format!("{refusal}; reading the file of settings hangs");
-        Err(ObjectError { kind: ObjectFailure::Busy, why })
+        Err(BucketError::Unavailable(format!("{refusal}; reading the file of settings hangs")))
     }
 
     async fn attempt<T>(
         &self,
         client: &Arc<Client>,
-        request: impl Future<Output = Result<T, ObjectError>>,
-    ) -> Result<T, ObjectError> {
+        request: impl Future<Output = Result<T, BucketError>>,
+    ) -> Result<T, BucketError> {
         let outcome = request.await.map_err(|error| client.hide(error));
-        let has_worked = !outcome.as_ref().is_err_and(|error| error.kind != ObjectFailure::Lost);
+        let has_worked = matches!(outcome, Ok(_) | Err(BucketError::Lost(_)));
         let Known { in_force, former, newest, .. } = &mut *self.known.lock();
         if has_worked && Arc::ptr_eq(client, newest) && !Arc::ptr_eq(client, in_force) {
             *former = replace(in_force, client.clone());

@@ -81,7 +81,8 @@ impl Directory {
     /// All names are on one page. `object_store` would hide those of unfinished uploads.
     pub(super) async fn list_page(&self, tag: &str) -> Result<NamePage, BucketError> {
         self.require(self.parent_of(&format!("{tag}/"))).await?;
-        Ok(NamePage { names: self.on_disk(tag, names_in).await?, next: None })
+        let names = self.on_disk(tag, names_in).await?.into_iter();
+        Ok(NamePage { objects: names.map(|name| (name, (0, 0, 0))).collect(), next: None })
     }
 
     /// What must exist for an object to count as absent: its subdirectory, if that ever did.

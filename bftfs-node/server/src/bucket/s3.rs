@@ -17,9 +17,8 @@ use reqwest::StatusCode;
 
 use super::credentials::Clients;
 use super::http::{Http, MESSAGE_BYTES_MAX};
-use super::objects::{ObjectError, ObjectFailure, ObjectListing};
 use super::settings::Server;
-use super::{BucketError, TIMEOUT};
+use super::{BucketError, NamePage, TIMEOUT};
 
 /// One is enough for a connection that the server has closed meanwhile. The store tries again.
 const RETRIES_MAX: usize = 1;
@@ -70,46 +69,43 @@ impl S3 {
         format!("{}/{name}", self.prefix).into()
     }
 
-    pub(super) async fn put(&self, name: &str, bytes: Bytes) -> Result<(), ObjectError> {
+    pub(super) async fn put(&self, name: &str, bytes: Bytes) -> Result<(), BucketError> {
         let (key, bytes) = (&self.key(name), &bytes);
-        let put =
-            |bucket: AmazonS3| async move { Ok(bucket.put(key, bytes.clone().into()).await?) };
+        let put = |bucket: AmazonS3| async move {
+            bucket.put(key, bytes.clone().into()).await.map_err(fault)
+        };
         self.clients.call(put).await.map(drop)
     }
 
-    pub(super) async fn get(&self, name: &str, range: Range<u64>) -> Result<Bytes, ObjectError> {
+    pub(super) async fn get(&self, name: &str, range: Range<u64>) -> Result<Bytes, BucketError> {
         self.clients.call(|bucket| Self::read(bucket, self.key(name), range.clone())).await
     }
 
-    async fn read(bucket: AmazonS3, key: Key, range: Range<u64>) -> Result<Bytes, ObjectError> {
+    async fn read(bucket: AmazonS3, key: Key, range: Range<u64>) -> Result<Bytes, BucketError> {
         let options = GetOptions::new().with_range(Some(range.clone()));
         let found = bucket.get_opts(&key, options).await.map_err(fault_of_head)?;
         if found.meta.size < range.end {
-            return Err(ObjectError {
-                kind: ObjectFailure::Lost,
-                why: BucketError::short().to_string(),
-            });
+            return Err(BucketError::short());
         }
-        let (asked, bytes) = (range.end - range.start, found.bytes().await?);
+        let (asked, bytes) = (range.end - range.start, found.bytes().await.map_err(fault)?);
         if bytes.len() as u64 != asked {
-            let why = format!("{} of {asked} bytes arrived", bytes.len());
-            return Err(ObjectError { kind: ObjectFailure::Broken, why });
+            return Err(BucketError::Broken(format!("{} of {asked} bytes arrived", bytes.len())));
         }
         Ok(bytes)
     }
 
-    pub(super) async fn list(
+    pub(super) async fn list_page(
         &self,
         folder: &str,
         page_token: Option<String>,
-    ) -> Result<ObjectListing, ObjectError> {
+    ) -> Result<NamePage, BucketError> {
         let prefix = &format!("{}/", self.key(folder));
         let max_keys = Some(MESSAGE_BYTES_MAX / (LISTED_BYTES_MAX + prefix.len()));
         let delimiter = Some("/".into());
         let options =
             &PaginatedListOptions { delimiter, max_keys, page_token, ..Default::default() };
         let list = |bucket: AmazonS3| async move {
-            Ok(bucket.list_paginated(Some(prefix), options.clone()).await?)
+            bucket.list_paginated(Some(prefix), options.clone()).await.map_err(fault)
         };
         let page = self.clients.call(list).await.map_err(fault_of_listing)?;
         let stamped = |ObjectMeta { location, size, last_modified: time, .. }| {
@@ -117,70 +113,61 @@ impl S3 {
             Some((name, (size, time.timestamp(), time.timestamp_subsec_nanos().into())))
         };
         let objects = page.result.objects.into_iter().filter_map(stamped).collect();
-        Ok(ObjectListing { objects, next: page.page_token.filter(|token| !token.is_empty()) })
+        Ok(NamePage { objects, next: page.page_token.filter(|token| !token.is_empty()) })
     }
 
-    pub(super) async fn delete(&self, name: &str) -> Result<(), ObjectError> {
-        let delete = |bucket: AmazonS3| async move { Ok(bucket.delete(&self.key(name)).await?) };
+    pub(super) async fn delete(&self, name: &str) -> Result<(), BucketError> {
+        let delete =
+            |bucket: AmazonS3| async move { bucket.delete(&self.key(name)).await.map_err(fault) };
         match self.clients.call(delete).await {
-            Err(error) if error.kind != ObjectFailure::Lost => Err(error),
-            _ => Ok(()),
+            Err(BucketError::Lost(_)) => Ok(()),
+            outcome => outcome,
         }
     }
 }
 
-impl From<object_store::Error> for ObjectError {
-    fn from(error: object_store::Error) -> Self {
-        let kind = kind_of(&error);
-        let why = match (kind, refusal(&error)) {
-            (ObjectFailure::Lost, Some((StatusCode::NOT_FOUND, _))) => BucketError::absent(),
-            (ObjectFailure::Lost, _) => BucketError::short(),
-            _ => unavailable(&error),
-        };
-        Self { kind, why: why.to_string() }
-    }
-}
-
-fn kind_of(error: &object_store::Error) -> ObjectFailure {
-    match refusal(error).map(|(status, code)| (status.as_u16(), code)) {
+#[expect(clippy::needless_pass_by_value, reason = "it is given to `map_err`")]
+fn fault(error: object_store::Error) -> BucketError {
+    let why = reason(&error);
+    match refusal(&error).map(|(status, code)| (status.as_u16(), code)) {
         // 404 alone proves no loss: a missing bucket or a gateway without a route has it too.
-        Some((404, Some("NoSuchKey")) | (416, _)) => ObjectFailure::Lost,
+        Some((404, Some("NoSuchKey"))) => BucketError::absent(),
+        Some((416, _)) => BucketError::short(),
         // Insufficient Storage.
-        Some((507, _)) => ObjectFailure::Refused,
-        Some((500, _)) => ObjectFailure::Broken,
+        Some((507, _)) => BucketError::Refused(why),
+        Some((500, _)) => BucketError::Broken(why),
         Some((400, Some("RequestTimeout" | "IncompleteBody")) | (408 | 409 | 429 | 502.., _)) => {
-            ObjectFailure::Busy
+            BucketError::Unavailable(why)
         }
-        Some(_) => ObjectFailure::Refused,
-        None => match causes(error).find_map(|it| it.downcast_ref().map(HttpError::kind)) {
-            Some(HttpErrorKind::Connect | HttpErrorKind::Timeout) => ObjectFailure::Busy,
-            _ => ObjectFailure::Broken,
+        Some(_) => BucketError::Refused(why),
+        None => match causes(&error).find_map(|it| it.downcast_ref().map(HttpError::kind)) {
+            Some(HttpErrorKind::Connect | HttpErrorKind::Timeout) => BucketError::Unavailable(why),
+            _ => BucketError::Broken(why),
         },
     }
 }
 
 /// The error of a read before its bytes. If the exchange has not failed, `object_store` has found
 /// fault with the status or a header of a success. Its types for that are private.
-fn fault_of_head(error: object_store::Error) -> ObjectError {
+fn fault_of_head(error: object_store::Error) -> BucketError {
     if causes(&error).any(<dyn Error>::is::<RetryError>) {
-        return error.into();
+        return fault(error);
     }
-    let why = format!(
+    BucketError::Refused(format!(
         "the server does not answer a request for a range as S3 does ({}): check `endpoint` and \
          any proxy before it, or copy the objects to another server",
-        unavailable(&error)
-    );
-    ObjectError { kind: ObjectFailure::Refused, why }
+        reason(&error)
+    ))
 }
 
 /// A listing names no object, so none can be lost.
-fn fault_of_listing(error: ObjectError) -> ObjectError {
-    if error.kind != ObjectFailure::Lost {
+fn fault_of_listing(error: BucketError) -> BucketError {
+    if !error.is_lost() {
         return error;
     }
     let why = "the server takes `bucket` for the name of an object: write `endpoint` without the \
                name of the bucket";
-    ObjectError { kind: ObjectFailure::Refused, why: why.into() }
+    BucketError::Refused(why.into())
 }
 
 pub(super) fn causes(error: &object_store::Error) -> impl Iterator<Item = &(dyn Error + 'static)> {
@@ -198,19 +185,19 @@ fn refusal(error: &object_store::Error) -> Option<(StatusCode, Option<&str>)> {
     Some((answer.status()?, code))
 }
 
-fn unavailable(error: &object_store::Error) -> BucketError {
+fn reason(error: &object_store::Error) -> String {
     let Some((status, code)) = refusal(error) else {
         let reason = causes(error).last().unwrap_or(error).to_string();
         if reason.contains("CaUsedAsEndEntity") {
-            return BucketError::unavailable(
-                "the server's certificate is that of a CA: make one with basicConstraints=CA:FALSE",
-            );
+            return "the server's certificate is that of a CA: make one with \
+                    basicConstraints=CA:FALSE"
+                .into();
         }
-        return BucketError::Unavailable(reason);
+        return reason;
     };
     let shown = code.map(|code| format!(" ({code})")).unwrap_or_default();
     let advice = advice(status, code.unwrap_or_default());
-    BucketError::Unavailable(format!("the server answered {status}{shown}{advice}"))
+    format!("the server answered {status}{shown}{advice}")
 }
 
 /// Providers differ in the status that they give to a cause, so the code decides first.

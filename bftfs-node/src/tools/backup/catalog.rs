@@ -16,12 +16,13 @@ use std::time::SystemTime;
 
 use anyhow::{Context as _, ensure};
 use bftfs_state::Digest;
+use bftfs_store::bucket::Stamp;
 use bytes::Bytes;
 use rustix::process::geteuid;
 use serde::{Deserialize, Serialize};
 
 pub(super) use self::recheck::Rechecked;
-use super::folder::{Folder, Stamp};
+use super::folder::Folder;
 use super::packs::{Kind, List, PackFiles, PackWriter, Place};
 use super::share::Share;
 use crate::tools::progress::progress_packs;

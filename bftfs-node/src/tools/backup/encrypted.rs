@@ -3,10 +3,11 @@
 use std::io;
 use std::sync::Arc;
 
+use bftfs_store::bucket::Stamp;
 use bftfs_store::encryption::{ObjectKey, UNIT_BYTES, plain_len, stored_len, stored_range};
 use bytes::Bytes;
 
-use super::folder::{Folder, FolderCalls, NewFile, Stamp};
+use super::folder::{Folder, FolderCalls, NewFile};
 use super::key::Key;
 
 #[derive(Debug)]

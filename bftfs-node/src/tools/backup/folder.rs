@@ -6,6 +6,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use bftfs_store::bucket::Stamp;
 use bytes::Bytes;
 
 use super::key::Key;
@@ -52,9 +53,6 @@ pub(super) struct Folders {
     pub(super) packs: Folder,
     pub(super) _lock: Box<dyn Debug>,
 }
-
-/// The length of a file, and the time of its last change.
-pub(super) type Stamp = (u64, i64, i64);
 
 pub(super) type Folder = Arc<dyn FolderCalls>;
 

@@ -8,11 +8,12 @@ use std::path::{Path, PathBuf, absolute};
 use std::sync::Arc;
 
 use anyhow::{Context as _, bail, ensure};
+use bftfs_store::bucket::Stamp;
 use bftfs_store::disk::{Disk, DiskFile};
 use bftfs_store::system;
 use bytes::Bytes;
 
-use super::folder::{Access, FolderCalls, Folders, NewFile, Place, Stamp};
+use super::folder::{Access, FolderCalls, Folders, NewFile, Place};
 
 /// The name of a file until it is complete and durable.
 const UNFINISHED: &str = "unfinished";

@@ -11,7 +11,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context as _, ensure};
-use bftfs_node_server::bucket::objects::{BackupSettings, S3Objects};
+use bftfs_node_server::bucket::BackupSettings;
 use bytes::Bytes;
 
 use self::doomed::DoomedPacks;
@@ -46,7 +46,7 @@ fn read(path: &Path) -> anyhow::Result<BackupSettings> {
 }
 
 fn connect(path: &Path, settings: &BackupSettings) -> anyhow::Result<Retrying> {
-    Ok(Retrying::new(Arc::new(S3Objects::open(settings).with_context(|| unusable(path))?)))
+    Ok(Retrying::new(settings.open().with_context(|| unusable(path))?, std::thread::sleep))
 }
 
 fn unusable(path: &Path) -> String {
@@ -55,14 +55,15 @@ fn unusable(path: &Path) -> String {
 
 #[cfg(test)]
 pub(super) fn place_of(
-    objects: Arc<dyn bftfs_node_server::bucket::objects::ObjectCalls>,
+    objects: impl bftfs_store::bucket::BucketCalls + 'static,
+    pause: impl Fn(std::time::Duration) + Send + Sync + 'static,
 ) -> Box<dyn Place> {
-    Box::new(Lock::new(Retrying::new(objects)))
+    Box::new(Lock::new(Retrying::new(objects, pause)))
 }
 
 impl Place for Arc<Lock> {
     fn shown(&self) -> String {
-        self.bucket.objects.shown().to_owned()
+        self.bucket.objects.to_string()
     }
 
     fn names(&self, folder: &str) -> anyhow::Result<Vec<String>> {

@@ -96,14 +96,14 @@ impl Listing {
     /// Gets at most one page, and deletes at most one object. Returns true at the end.
     fn advance(&mut self, shared: &Shared) -> io::Result<bool> {
         let page = match &mut self.page {
-            Some(page) if !page.names.is_empty() || page.next.is_none() => page,
+            Some(page) if !page.objects.is_empty() || page.next.is_none() => page,
             used => {
                 let from = used.as_ref().and_then(|page| page.next.clone());
                 used.insert(shared.cold().list_page(from)?)
             }
         };
         let mut has_deleted = false;
-        while let Some(file) = page.names.last().filter(|_| !has_deleted) {
+        while let Some((file, _)) = page.objects.last().filter(|_| !has_deleted) {
             if is_unknown(shared, file)? {
                 if self.removes {
                     require_clean_scrub(shared)?;
@@ -113,9 +113,9 @@ impl Listing {
                 }
                 self.found += 1;
             }
-            page.names.pop();
+            page.objects.pop();
         }
-        Ok(page.names.is_empty() && page.next.is_none())
+        Ok(page.objects.is_empty() && page.next.is_none())
     }
 }
 

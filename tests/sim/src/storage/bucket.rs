@@ -1,6 +1,7 @@
 //! A bucket in memory, which may be down, full, rotten, or lose its answers and latest objects.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::iter::repeat;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
@@ -141,7 +142,8 @@ impl BucketCalls for SimBucket {
     fn list_page(&self, tag: &str, _: Option<String>) -> Result<NamePage, BucketError> {
         self.fail_if(&[Outage::Down])?;
         let own = |name: &String| Some(name.strip_prefix(tag)?.strip_prefix('/')?.to_owned());
-        Ok(NamePage { names: self.server().objects.keys().filter_map(own).collect(), next: None })
+        let objects = self.server().objects.keys().filter_map(own).zip(repeat((0, 0, 0))).collect();
+        Ok(NamePage { objects, next: None })
     }
 
     fn delete(&self, name: &str) -> Result<(), BucketError> {

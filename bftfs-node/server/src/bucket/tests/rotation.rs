@@ -10,7 +10,6 @@ use tracing::field::Field;
 use tracing::{Event, Level, Metadata, Subscriber, span};
 
 use super::*;
-use crate::bucket::objects::{BackupSettings, ObjectCalls as _, S3Objects};
 
 static WARNINGS: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
@@ -99,7 +98,7 @@ impl Provider {
 fn no_call_fails_for_an_old_key_if_the_file_has_the_new_one() {
     let provider = Provider::new();
     let settings = BackupSettings::load(&provider.file()).unwrap();
-    let (cold, backups) = (open(&provider.file()), S3Objects::open(&settings).unwrap());
+    let (cold, backups) = (open(&provider.file()), settings.open().unwrap());
     let calls: [(_, &dyn Fn()); 8] = [
         ("a", &|| cold.put("tag/1", "x".into()).unwrap()),
         ("b", &|| assert_eq!(cold.get("tag/1", 0..1).unwrap(), "x")),
@@ -107,7 +106,7 @@ fn no_call_fails_for_an_old_key_if_the_file_has_the_new_one() {
         ("d", &|| cold.delete("tag/1").unwrap()),
         ("e", &|| backups.put("packs/1", "x".into()).unwrap()),
         ("f", &|| assert_eq!(backups.get("packs/1", 0..1).unwrap(), "x")),
-        ("g", &|| drop(backups.list("packs", None).unwrap())),
+        ("g", &|| drop(backups.list_page("packs", None).unwrap())),
         ("h", &|| backups.delete("packs/1").unwrap()),
     ];
     for (key, call) in calls {

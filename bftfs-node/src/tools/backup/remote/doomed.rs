@@ -7,7 +7,7 @@
 use std::cell::Cell;
 use std::collections::BTreeSet;
 
-use bftfs_node_server::bucket::objects::{ObjectError, ObjectFailure};
+use bftfs_store::bucket::BucketError;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tracing::warn;
@@ -22,7 +22,7 @@ pub(super) struct DoomedPacks(Mutex<BTreeSet<String>>);
 
 impl DoomedPacks {
     /// The lock must be held: no other command then sends a deletion.
-    pub(super) fn list(lock: &Lock) -> Result<Self, ObjectError> {
+    pub(super) fn list(lock: &Lock) -> Result<Self, BucketError> {
         let marks = lock.bucket.list(MARKS)?;
         let packs = marks.keys().filter_map(|mark| Some(stem(mark.split_once('_')?.0).to_owned()));
         Ok(Self(Mutex::new(packs.collect())))
@@ -38,13 +38,13 @@ impl DoomedPacks {
         lock: &Lock,
         pack: &str,
         keys: &[String],
-    ) -> Result<(), ObjectError> {
+    ) -> Result<(), BucketError> {
         // No name is used twice, so a late removal cannot hit a later mark.
         let (bucket, mark) = (&lock.bucket, format!("{MARKS}/{pack}_{:016x}", random()));
         let is_marked = bucket.require(("write", &mark), || {
             match bucket.objects.put(&mark, Bytes::new()) {
                 // With a quota of objects, only a deletion makes room.
-                Err(why) if why.kind == ObjectFailure::Refused => {
+                Err(BucketError::Refused(why)) => {
                     warn!("deleting {pack} without a mark in {MARKS}/, because {why}");
                     Ok(false)
                 }

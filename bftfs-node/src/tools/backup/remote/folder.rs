@@ -6,14 +6,14 @@ use std::io::{self, ErrorKind};
 use std::sync::Arc;
 
 use anyhow::Context as _;
-use bftfs_node_server::bucket::objects::{ObjectError, ObjectFailure};
+use bftfs_store::bucket::{BucketError, Stamp};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::ahead::{Ahead, PIECE_BYTES_MAX};
 use super::doomed::DoomedPacks;
 use super::lock::Lock;
-use crate::tools::backup::folder::{FolderCalls, NewFile, Stamp};
+use crate::tools::backup::folder::{FolderCalls, NewFile};
 
 #[derive(Debug)]
 pub(super) struct BucketFolder {
@@ -65,7 +65,7 @@ impl BucketFolder {
 
 impl FolderCalls for BucketFolder {
     fn shown(&self, name: &str) -> String {
-        format!("{}/{}", self.lock.bucket.objects.shown(), self.object(name))
+        format!("{}/{}", self.lock.bucket.objects, self.object(name))
     }
 
     fn names(&self) -> anyhow::Result<Vec<String>> {
@@ -168,9 +168,9 @@ impl FolderCalls for BucketFolder {
     }
 }
 
-fn read_error(why: ObjectError) -> io::Error {
-    let is_lost = why.kind == ObjectFailure::Lost;
-    io::Error::new(if is_lost { ErrorKind::InvalidData } else { ErrorKind::PermissionDenied }, why)
+fn read_error(why: BucketError) -> io::Error {
+    let kind = if why.is_lost() { ErrorKind::InvalidData } else { ErrorKind::PermissionDenied };
+    io::Error::new(kind, why)
 }
 
 #[derive(Debug)]

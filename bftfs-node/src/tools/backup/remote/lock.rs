@@ -9,7 +9,7 @@ use std::time::Duration;
 use std::{fs, io, thread};
 
 use anyhow::{bail, ensure};
-use bftfs_node_server::bucket::objects::{ObjectError, ObjectFailure};
+use bftfs_store::bucket::BucketError;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
@@ -58,7 +58,7 @@ impl Lock {
                 eprintln!("waiting, because {advice}");
             }
             let pause = Duration::from_millis(1 + holder::random() % PAUSE_MS_MAX);
-            self.bucket.objects.pause(pause);
+            (self.bucket.pause)(pause);
             waited += pause;
         }
         Ok(())
@@ -98,8 +98,8 @@ impl Lock {
     pub(super) fn change(
         &self,
         what: (&str, &str),
-        call: impl Fn() -> Result<(), ObjectError>,
-    ) -> Result<(), ObjectError> {
+        call: impl Fn() -> Result<(), BucketError>,
+    ) -> Result<(), BucketError> {
         let own = self.own.lock();
         self.bucket.require(what, || {
             let locks = self.bucket.list(LOCKS)?;
@@ -107,7 +107,7 @@ impl Lock {
                 return call();
             }
             let why = "the lock of this command was removed meanwhile: run it again".into();
-            Err(ObjectError { kind: ObjectFailure::Refused, why })
+            Err(BucketError::Refused(why))
         })
     }
 
@@ -154,7 +154,7 @@ fn ends_on_hangup() -> bool {
     ignored.is_some_and(|mask| mask & (1 << (SIGHUP - 1)) == 0)
 }
 
-fn delete(bucket: &Retrying, name: &str) -> Result<(), ObjectError> {
+fn delete(bucket: &Retrying, name: &str) -> Result<(), BucketError> {
     let key = format!("{LOCKS}/{name}");
     bucket.repeat(("delete", &key), || bucket.objects.delete(&key))
 }
@@ -163,7 +163,7 @@ fn delete(bucket: &Retrying, name: &str) -> Result<(), ObjectError> {
 pub(super) fn remove(bucket: &Retrying, names: &[String]) -> anyhow::Result<Vec<String>> {
     let locks = bucket.list(LOCKS)?;
     if let Some(name) = names.iter().find(|name| !locks.contains_key(*name)) {
-        let bucket = bucket.objects.shown();
+        let bucket = &bucket.objects;
         bail!("there is no lock {name:?} in {bucket}: give no name to see the locks");
     }
     if let Some(name) = names.iter().find(|name| holder::is_running(name) == Some(true)) {

@@ -1,17 +1,16 @@
 //! Repeating the calls of a bucket, and telling an outage from a damaged or refused object.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::ops::Range;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use bftfs_node_server::bucket::objects::{ObjectCalls, ObjectError, ObjectFailure};
+use bftfs_store::bucket::{BucketCalls, BucketError, Stamp};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tracing::warn;
-
-use crate::tools::backup::folder::Stamp;
 
 /// The pauses between so many attempts add up to five minutes.
 const ATTEMPTS_MAX: u32 = 17;
@@ -25,27 +24,32 @@ const BUSY_OBJECTS_MAX: u32 = 32;
 /// Maximum number of objects and parts in a listing: 128 TiB of packs.
 const LISTED_MAX: usize = 1 << 22;
 
-#[derive(Debug)]
 pub(super) struct Retrying {
-    pub(super) objects: Arc<dyn ObjectCalls>,
+    pub(super) objects: Box<dyn BucketCalls>,
+    /// Waits before another attempt.
+    pub(super) pause: Box<dyn Fn(Duration) + Send + Sync>,
     /// Why a call has failed for good. All later ones then fail at once, so nothing is changed
     /// because of what could not be read.
-    outage: OnceLock<ObjectError>,
+    outage: OnceLock<BucketError>,
     /// Objects in which a read has met damage. Thousands of blocks may lie in the same place.
     damaged: Mutex<BTreeSet<String>>,
     /// Objects that the server does not give although it lists them, and why.
-    refused: Mutex<BTreeMap<String, ObjectError>>,
+    refused: Mutex<BTreeMap<String, BucketError>>,
     /// How many of them it has called busy.
     busy_objects: AtomicU32,
 }
 
 impl Retrying {
-    pub(super) fn new(objects: Arc<dyn ObjectCalls>) -> Self {
-        let (damaged, refused, busy_objects) = Default::default();
-        Self { objects, outage: OnceLock::new(), damaged, refused, busy_objects }
+    pub(super) fn new(
+        objects: impl BucketCalls + 'static,
+        pause: impl Fn(Duration) + Send + Sync + 'static,
+    ) -> Self {
+        let (objects, pause) = (Box::new(objects), Box::new(pause));
+        let (outage, damaged, refused, busy_objects) = Default::default();
+        Self { objects, pause, outage, damaged, refused, busy_objects }
     }
 
-    pub(super) fn check(&self) -> Result<(), ObjectError> {
+    pub(super) fn check(&self) -> Result<(), BucketError> {
         self.outage.get().cloned().map_or(Ok(()), Err)
     }
 
@@ -53,23 +57,26 @@ impl Retrying {
     pub(super) fn repeat<T>(
         &self,
         (verb, name): (&str, &str),
-        mut call: impl FnMut() -> Result<T, ObjectError>,
-    ) -> Result<T, ObjectError> {
+        mut call: impl FnMut() -> Result<T, BucketError>,
+    ) -> Result<T, BucketError> {
         let (mut attempts, mut pause) = (1, PAUSE_MIN);
         loop {
-            let ObjectError { kind, why } = match call() {
-                Err(error) if error.kind != ObjectFailure::Lost => error,
-                outcome => return outcome,
+            let error = match call() {
+                outcome @ (Ok(_) | Err(BucketError::Lost(_))) => return outcome,
+                Err(it) => {
+                    it.reworded(|why| format!("cannot {verb} {name} in {}: {why}", self.objects))
+                }
             };
-            let mut why = format!("cannot {verb} {name} in {}: {why}", self.objects.shown());
             if attempts == ATTEMPTS_MAX {
-                why += &format!(". Gave up after {attempts} attempts: run the command again later");
+                return Err(error.reworded(|why| {
+                    format!("{why}. Gave up after {attempts} attempts: run the command again later")
+                }));
             }
-            if attempts == ATTEMPTS_MAX || kind == ObjectFailure::Refused || self.check().is_err() {
-                return Err(ObjectError { kind, why });
+            if matches!(error, BucketError::Refused(_)) || self.check().is_err() {
+                return Err(error);
             }
-            warn!("{why}; trying again in {pause:?}");
-            self.objects.pause(pause);
+            warn!("{error}; trying again in {pause:?}");
+            (self.pause)(pause);
             (attempts, pause) = (attempts + 1, PAUSE_MAX.min(2 * pause));
         }
     }
@@ -78,11 +85,11 @@ impl Retrying {
     pub(super) fn require<T>(
         &self,
         what: (&str, &str),
-        call: impl FnMut() -> Result<T, ObjectError>,
-    ) -> Result<T, ObjectError> {
+        call: impl FnMut() -> Result<T, BucketError>,
+    ) -> Result<T, BucketError> {
         self.check()?;
         self.repeat(what, call).inspect_err(|error| {
-            if error.kind != ObjectFailure::Lost {
+            if !error.is_lost() {
                 self.outage.get_or_init(|| error.clone());
             }
         })
@@ -93,7 +100,7 @@ impl Retrying {
     }
 
     /// An object that fails while the server lists objects is damaged or refused: no outage.
-    pub(super) fn get(&self, name: &str, range: &Range<u64>) -> Result<Bytes, ObjectError> {
+    pub(super) fn get(&self, name: &str, range: &Range<u64>) -> Result<Bytes, BucketError> {
         if let Some(why) = self.refused.lock().get(name) {
             return Err(why.clone());
         }
@@ -104,41 +111,40 @@ impl Retrying {
         let (get, mut broken, mut failed) = (|| self.objects.get(name, range.clone()), 0, 0);
         self.require(("read", name), || {
             let mut outcome = if is_damaged { get().or_else(|_| get()) } else { get() };
-            let failure = outcome.as_ref().err().map(|error| error.kind);
-            let is_own = failure.is_some_and(|kind| kind != ObjectFailure::Lost)
-                && self.objects.list("backups", None).is_ok();
-            if is_own && failure == Some(ObjectFailure::Refused) {
+            let is_own = outcome.as_ref().is_err_and(|error| !error.is_lost())
+                && self.objects.list_page("backups", None).is_ok();
+            if is_own && matches!(outcome, Err(BucketError::Refused(_))) {
                 // The listing may have had newer credentials.
                 outcome = get();
             }
-            let ObjectError { kind, why } = match outcome {
-                Err(error) if error.kind != ObjectFailure::Lost => error,
+            let error = match outcome {
+                Err(error) if !error.is_lost() => error,
                 outcome => return outcome.map(Ok),
             };
             failed = if is_own { failed + 1 } else { 0 };
-            broken = if is_own && kind == ObjectFailure::Broken { broken + 1 } else { 0 };
+            broken = if is_own && matches!(error, BucketError::Broken(_)) { broken + 1 } else { 0 };
             if broken == BROKEN_MAX || is_damaged && broken > 0 {
                 self.damaged.lock().insert(name.to_owned());
-                return Err(ObjectError { kind: ObjectFailure::Lost, why });
+                return Err(BucketError::Lost(error.to_string()));
             }
-            let is_busy = kind == ObjectFailure::Busy && failed >= busy_max;
+            let is_busy = matches!(error, BucketError::Unavailable(_)) && failed >= busy_max;
             if is_busy && busy_objects < BUSY_OBJECTS_MAX
-                || is_own && kind == ObjectFailure::Refused
+                || is_own && matches!(error, BucketError::Refused(_))
             {
                 self.busy_objects.fetch_add(is_busy.into(), Ordering::Relaxed);
-                let refusal = ObjectError { kind: ObjectFailure::Refused, why };
+                let refusal = BucketError::Refused(error.to_string());
                 self.refused.lock().insert(name.to_owned(), refusal.clone());
                 return Ok(Err(refusal));
             }
-            Err(ObjectError { kind, why })
+            Err(error)
         })?
     }
 
-    pub(super) fn list(&self, folder: &str) -> Result<BTreeMap<String, Stamp>, ObjectError> {
+    pub(super) fn list(&self, folder: &str) -> Result<BTreeMap<String, Stamp>, BucketError> {
         let (mut all, mut next, mut count) = (BTreeMap::new(), None, 0);
         while count < LISTED_MAX {
             let part =
-                self.require(("list", folder), || self.objects.list(folder, next.clone()))?;
+                self.require(("list", folder), || self.objects.list_page(folder, next.clone()))?;
             count += 1 + part.objects.len();
             all.extend(part.objects);
             next = part.next;
@@ -146,8 +152,13 @@ impl Retrying {
                 return Ok(all);
             }
         }
-        let bucket = self.objects.shown();
-        let why = format!("{bucket}/{folder} has too many objects: use another `prefix`");
-        Err(ObjectError { kind: ObjectFailure::Refused, why })
+        let why = format!("{}/{folder} has too many objects: use another `prefix`", self.objects);
+        Err(BucketError::Refused(why))
+    }
+}
+
+impl fmt::Debug for Retrying {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Retrying").field(&self.objects).finish()
     }
 }

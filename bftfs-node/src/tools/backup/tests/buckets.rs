@@ -13,10 +13,10 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use bftfs_node_server::bucket::objects::ObjectFailure;
+use bftfs_store::bucket::BucketError;
 use bytes::Bytes;
 
-use self::memory::{Memory, Request};
+use self::memory::{BROKEN, BUSY, Memory, REFUSED, Request};
 use super::*;
 use crate::tools::backup::catalog::claim;
 use crate::tools::backup::summary::name_of;
@@ -43,7 +43,7 @@ impl Job {
     fn run_with(
         &self,
         bucket: &Memory,
-        before: impl Fn(usize, &Request) -> Option<ObjectFailure> + Send + Sync + 'static,
+        before: impl Fn(usize, &Request) -> Option<BucketError> + Send + Sync + 'static,
     ) -> anyhow::Result<()> {
         let Self::Backup(backup, blocks) = self else {
             let policy = Policy { keep: Some(1), compact: true, ..Policy::default() };
@@ -106,8 +106,7 @@ fn cut_off_at_each_request((world, bucket, backup): (World, Memory, Job)) {
         // The last request only removes the lock.
         for step in 0..job.steps(&bucket) - 1 {
             let bucket = bucket.copy();
-            let cut =
-                job.run_with(&bucket, move |at, _| (at >= step).then_some(ObjectFailure::Broken));
+            let cut = job.run_with(&bucket, move |at, _| (at >= step).then_some(BROKEN));
             let said = format!("{:#}", cut.unwrap_err());
             assert!(said.starts_with("cannot") || said.contains("cannot be used"), "{said}");
             assert!(said.contains("again later") && !said.contains("not whole"), "{said}");
@@ -201,7 +200,7 @@ fn a_server_that_does_not_list_a_new_lock_is_refused() {
 #[test]
 fn a_key_that_cannot_write_can_verify() {
     let (world, bucket, _) = scene();
-    let refuse = |_, it: &_| matches!(it, Request::Put(..)).then_some(ObjectFailure::Refused);
+    let refuse = |_, it: &_| matches!(it, Request::Put(..)).then_some(REFUSED);
     let dir = bucket.open_with(Access::Read, refuse).unwrap();
     assert!(verify(&dir, &world.first, None).unwrap().is_intact());
     assert!(bucket.open_with(Access::Change, refuse).is_err() && bucket.pauses.lock().is_empty());
@@ -212,7 +211,7 @@ fn passing_errors_are_retried_after_growing_pauses() {
     let (world, bucket, backup) = scene();
     for job in [backup, Job::Prune] {
         // Of every twenty requests, ten in a row fail.
-        job.run_with(&bucket, |at, _| (at % 20 < 10).then_some(ObjectFailure::Busy)).unwrap();
+        job.run_with(&bucket, |at, _| (at % 20 < 10).then_some(BUSY)).unwrap();
         assert_intact(&world, &bucket, 0);
     }
     let seconds: Vec<_> = bucket.pauses.lock().iter().map(Duration::as_secs_f32).collect();
@@ -229,8 +228,7 @@ fn verify_in_each_outage((world, bucket, _): (World, Memory, Job)) {
     assert_intact(&world, &bucket, 0);
     let steps = bucket.requests.lock().len();
     for step in 0..steps {
-        let dir = bucket
-            .open_with(Access::List, move |at, _| (at >= step).then_some(ObjectFailure::Broken));
+        let dir = bucket.open_with(Access::List, move |at, _| (at >= step).then_some(BROKEN));
         assert!(dir.and_then(|dir| verify(&dir, &world.first, None)).is_err(), "step {step}");
     }
 }
@@ -244,14 +242,15 @@ fn blocks_are_read_ahead_and_a_broken_answer_costs_only_its_block() {
     assert_intact(&world, &bucket, 0);
     let requests = bucket.requests.lock().clone();
     assert!(requests.len() < 30, "{requests:?}");
-    let verify_with = |failure| {
+    let verify_with = |failure: BucketError| {
         let dir = bucket.open_with(Access::Read, move |_, request| {
-            matches!(request, Request::Get(_, range) if range.contains(&500_000)).then_some(failure)
+            matches!(request, Request::Get(_, range) if range.contains(&500_000))
+                .then(|| failure.clone())
         });
         verify(&dir.unwrap(), &world.first, None)
     };
-    assert_eq!(verify_with(ObjectFailure::Broken).unwrap().damages.len(), 1);
-    for failure in [ObjectFailure::Busy, ObjectFailure::Refused] {
+    assert_eq!(verify_with(BROKEN).unwrap().damages.len(), 1);
+    for failure in [BUSY, REFUSED] {
         let found = verify_with(failure).unwrap();
         assert!(!found.is_damaged() && found.backups[0].unchecked.is_some(), "{found:?}");
         assert_eq!(found.unchecked.len(), 1);
@@ -309,7 +308,7 @@ fn a_pack_that_fails_for_a_while_may_have_the_only_intact_copy() {
         let new = bucket.contents().into_iter().find(|name| *name != old).unwrap();
         let said = Job::Prune.run_with(&bucket, move |_, request| {
             matches!(request, Request::Get(name, at) if *name == new && at.end > readable)
-                .then_some(ObjectFailure::Broken)
+                .then_some(BROKEN)
         });
         assert_eq!(bucket.keys("packs/"), before, "{said:?}");
         assert!(said.unwrap_err().to_string().contains("nothing was removed"));

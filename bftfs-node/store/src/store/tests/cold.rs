@@ -190,7 +190,8 @@ impl BucketCalls for Folder {
         let own = files.iter().filter_map(|file| file.strip_prefix(&prefix));
         let later = own.filter(|name| Some(*name) > from.as_deref());
         let names: Vec<_> = later.take(2).map(str::to_owned).collect();
-        Ok(NamePage { next: names.get(1).cloned(), names })
+        let next = names.get(1).cloned();
+        Ok(NamePage { objects: names.into_iter().map(|name| (name, (0, 0, 0))).collect(), next })
     }
 
     fn close(&self) {

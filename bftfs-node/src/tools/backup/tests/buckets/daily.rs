@@ -5,9 +5,10 @@ use std::io;
 use std::sync::atomic::AtomicU64;
 
 use bftfs_fs::Response;
+use bftfs_store::bucket::Stamp;
 
 use super::*;
-use crate::tools::backup::folder::{Folder, FolderCalls, NewFile, Stamp};
+use crate::tools::backup::folder::{Folder, FolderCalls, NewFile};
 
 const FILES: u64 = 20;
 const FILE_BLOCKS: u64 = 4;

@@ -13,7 +13,7 @@ fn a_deletion_that_comes_after_later_commands_harms_no_backup() {
             let pruned = Job::Prune.run_with(&bucket, move |_, request| {
                 let is_it = matches!(request, Request::Delete(name) if *name == pack);
                 let is_first = is_it && delayed.set(pack.clone()).is_ok();
-                (is_first || is_killed && delayed.get().is_some()).then_some(ObjectFailure::Busy)
+                (is_first || is_killed && delayed.get().is_some()).then_some(BUSY)
             });
             let Some(pack) = sent.get() else { continue };
             assert_eq!(pruned.is_err(), is_killed);
@@ -46,8 +46,7 @@ fn a_bucket_that_takes_only_the_lock_is_pruned() {
     let (world, bucket, _) = scene_with(1);
     let before = bucket.keys("packs/").len();
     let full = |_, request: &_| {
-        matches!(request, Request::Put(name, _) if !name.starts_with("locks/"))
-            .then_some(ObjectFailure::Refused)
+        matches!(request, Request::Put(name, _) if !name.starts_with("locks/")).then_some(REFUSED)
     };
     Job::Prune.run_with(&bucket, full).unwrap();
     assert!(bucket.keys("packs/").len() < before);

@@ -89,7 +89,7 @@ fn a_refusal_during_a_backup_does_not_turn_a_pruned_backup_into_damage() {
     assert!(verify(&open(), &world.first, None).unwrap().is_intact());
     let copy = format!("backups/{}.copy", old.0);
     let refuse = move |_, request: &Request| {
-        matches!(request, Request::Get(name, _) if *name == copy).then_some(ObjectFailure::Refused)
+        matches!(request, Request::Get(name, _) if *name == copy).then_some(REFUSED)
     };
     Job::backup(&mut world).run_with(&bucket, refuse).unwrap();
     let found = verify(&open(), &world.first, None).unwrap();

@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bftfs_node_server::bucket::objects::{ObjectCalls, ObjectError, ObjectFailure, ObjectListing};
+use bftfs_store::bucket::{BucketCalls, BucketError, NamePage};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
@@ -18,6 +18,9 @@ use crate::tools::backup::remote::place_of;
 use crate::tools::backup::series::Series;
 
 const LISTED_MAX: usize = 3;
+pub(super) const BUSY: BucketError = BucketError::Unavailable(String::new());
+pub(super) const BROKEN: BucketError = BucketError::Broken(String::new());
+pub(super) const REFUSED: BucketError = BucketError::Refused(String::new());
 
 #[derive(Clone, Debug)]
 pub(super) enum Request {
@@ -78,10 +81,12 @@ impl Memory {
     pub(super) fn open_with(
         &self,
         access: Access,
-        before: impl Fn(usize, &Request) -> Option<ObjectFailure> + Send + Sync + 'static,
+        before: impl Fn(usize, &Request) -> Option<BucketError> + Send + Sync + 'static,
     ) -> anyhow::Result<Directory> {
         let link = Link { bucket: self.clone(), before, count: Mutex::new(0) };
-        let series = Series { place: place_of(Arc::new(link)), key: self.key.clone() };
+        let pauses = self.pauses.clone();
+        let place = place_of(link, move |time| pauses.lock().push(time));
+        let series = Series { place, key: self.key.clone() };
         Ok(Directory { pack_bytes: self.pack_bytes, ..series.open(access)? })
     }
 }
@@ -92,61 +97,52 @@ struct Link<F> {
     count: Mutex<usize>,
 }
 
-fn error(kind: ObjectFailure) -> ObjectError {
-    ObjectError { kind, why: format!("{kind:?}") }
-}
-
-impl<F: Fn(usize, &Request) -> Option<ObjectFailure>> Link<F> {
-    fn send(&self, request: Request) -> Result<&Mutex<BTreeMap<String, Bytes>>, ObjectError> {
+impl<F: Fn(usize, &Request) -> Option<BucketError>> Link<F> {
+    fn send(&self, request: Request) -> Result<&Mutex<BTreeMap<String, Bytes>>, BucketError> {
         let mut count = self.count.lock();
         let failure = (self.before)(*count, &request);
         *count += 1;
         self.bucket.requests.lock().push(request);
-        failure.map_or(Ok(&self.bucket.objects), |kind| Err(error(kind)))
+        failure.map_or(Ok(&self.bucket.objects), Err)
     }
 }
 
-impl<F: Fn(usize, &Request) -> Option<ObjectFailure> + Send + Sync> ObjectCalls for Link<F> {
-    fn shown(&self) -> &str {
-        "memory"
-    }
-
-    fn put(&self, name: &str, bytes: Bytes) -> Result<(), ObjectError> {
+impl<F: Fn(usize, &Request) -> Option<BucketError> + Send + Sync> BucketCalls for Link<F> {
+    fn put(&self, name: &str, bytes: Bytes) -> Result<(), BucketError> {
         self.send(Request::Put(name.into(), bytes.len()))?.lock().insert(name.into(), bytes);
         Ok(())
     }
 
-    fn get(&self, name: &str, range: Range<u64>) -> Result<Bytes, ObjectError> {
+    fn get(&self, name: &str, range: Range<u64>) -> Result<Bytes, BucketError> {
         let [start, end] = [range.start, range.end].map(|at| usize::try_from(at).unwrap());
         let objects = self.send(Request::Get(name.into(), range))?.lock();
-        objects.get(name).map(|it| it.slice(start..end)).ok_or_else(|| error(ObjectFailure::Lost))
+        objects.get(name).map(|it| it.slice(start..end)).ok_or_else(BucketError::absent)
     }
 
-    fn delete(&self, name: &str) -> Result<(), ObjectError> {
+    fn delete(&self, name: &str) -> Result<(), BucketError> {
         self.send(Request::Delete(name.into()))?.lock().remove(name);
         Ok(())
     }
 
-    fn list(&self, folder: &str, next: Option<String>) -> Result<ObjectListing, ObjectError> {
+    fn list_page(&self, folder: &str, next: Option<String>) -> Result<NamePage, BucketError> {
         let (all, prefix) = (self.send(Request::List)?.lock(), format!("{folder}/"));
         let stamped = all.iter().filter_map(|(key, bytes)| {
             Some((key.strip_prefix(&prefix)?.to_owned(), (bytes.len() as u64, 1, 0)))
         });
         let later = stamped.filter(|(name, _)| Some(name) > next.as_ref());
         let objects: Vec<_> = later.take(LISTED_MAX).collect();
-        Ok(ObjectListing {
-            next: objects.get(LISTED_MAX - 1).map(|(name, _)| name.clone()),
-            objects,
-        })
-    }
-
-    fn pause(&self, time: Duration) {
-        self.bucket.pauses.lock().push(time);
+        Ok(NamePage { next: objects.get(LISTED_MAX - 1).map(|(name, _)| name.clone()), objects })
     }
 }
 
 impl<F> fmt::Debug for Link<F> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Link")
+    }
+}
+
+impl<F> fmt::Display for Link<F> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("memory")
     }
 }

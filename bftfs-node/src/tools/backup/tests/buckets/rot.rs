@@ -12,7 +12,7 @@ fn reads_that_fail_for_fifteen_seconds_are_no_damage() {
     let pauses = bucket.pauses.clone();
     let dir = bucket.open_with(Access::Read, move |_, request| {
         let fails = pauses.lock().iter().sum::<Duration>() <= Duration::from_secs(15);
-        (fails && matches!(request, Request::Get(..))).then_some(ObjectFailure::Broken)
+        (fails && matches!(request, Request::Get(..))).then_some(BROKEN)
     });
     assert!(verify(&dir.unwrap(), &world.first, None).unwrap().is_intact());
 }
@@ -23,7 +23,7 @@ fn a_key_that_is_replaced_right_after_any_refused_read_leaves_nothing_unchecked(
     let run = |step| {
         let bucket = bucket.copy();
         let dir = bucket.open_with(Access::Read, move |at, request| {
-            (at == step && matches!(request, Request::Get(..))).then_some(ObjectFailure::Refused)
+            (at == step && matches!(request, Request::Get(..))).then_some(REFUSED)
         });
         let found = verify(&dir.unwrap(), &world.first, None).unwrap();
         assert!(found.is_intact(), "step {step}: {found:?}");
@@ -60,7 +60,7 @@ fn a_pack_whose_end_is_unreadable_or_cut_off_gives_the_blocks_before() {
             cut.objects.lock().get_mut(&key).unwrap().truncate(end);
             let rotten = bucket.open_with(Access::List, move |_, request| {
                 matches!(request, Request::Get(name, at) if *name == key && at.end > end as u64)
-                    .then_some(ObjectFailure::Broken)
+                    .then_some(BROKEN)
             });
             for dir in [rotten, cut.open(Access::List)] {
                 let packs = dir.unwrap().packs(Purpose::Verify).unwrap();
@@ -80,8 +80,7 @@ fn only_the_first_of_many_busy_objects_is_waited_for_long() {
     let busy = bucket.contents();
     let (count, busy) = (u32::try_from(busy.len()).unwrap(), Arc::new(busy));
     let dir = bucket.open_with(Access::Read, move |_, request| {
-        matches!(request, Request::Get(name, _) if busy.contains(name))
-            .then_some(ObjectFailure::Busy)
+        matches!(request, Request::Get(name, _) if busy.contains(name)).then_some(BUSY)
     });
     let found = verify(&dir.unwrap(), &world.first, None).unwrap();
     assert!(!found.is_damaged() && found.unchecked.len() == count as usize, "{found:?}");
@@ -97,8 +96,7 @@ fn salvage_does_not_call_refused_metadata_lost() {
     let copy = packs.iter().find(|key| key.ends_with(".copy")).unwrap();
     let stem = copy.replace(".copy", "");
     let dir = bucket.open_with(Access::Read, move |_, request| {
-        matches!(request, Request::Get(name, _) if name.starts_with(&stem))
-            .then_some(ObjectFailure::Refused)
+        matches!(request, Request::Get(name, _) if name.starts_with(&stem)).then_some(REFUSED)
     });
     let (dir, wanted) = (dir.unwrap(), Wanted { archive: None, json: true });
     let run =

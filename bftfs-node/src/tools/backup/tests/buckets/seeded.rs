@@ -23,7 +23,7 @@ const STEPS: usize = 14;
 /// What the server does when objects are read.
 #[derive(Clone, Debug, Default)]
 struct Failures {
-    refused: BTreeMap<String, ObjectFailure>,
+    refused: BTreeMap<String, BucketError>,
     /// It breaks off the answers that touch these bytes, until the object is written again.
     broken: BTreeMap<String, Range<u64>>,
 }
@@ -93,10 +93,10 @@ impl Run {
         self.bucket.open_with(access, move |number, request| {
             let Failures { refused, broken } = &mut *failures.lock();
             match request {
-                _ if number >= killed_at => Some(ObjectFailure::Busy),
-                Request::Get(name, at) => refused.get(name).copied().or_else(|| {
+                _ if number >= killed_at => Some(BUSY),
+                Request::Get(name, at) => refused.get(name).cloned().or_else(|| {
                     let hit = broken.get(name).filter(|it| it.start < at.end && at.start < it.end);
-                    hit.map(|_| ObjectFailure::Broken)
+                    hit.map(|_| BROKEN)
                 }),
                 Request::Put(name, _) => broken.remove(name).and(None),
                 Request::Delete(_) | Request::List => None,
@@ -263,8 +263,8 @@ impl Run {
             1 => bytes.truncate(start),
             2 => bytes[start..end].iter_mut().for_each(|byte| *byte = !*byte),
             3 => drop(failures.broken.entry(key.clone()).or_insert(start as u64..end as u64)),
-            4 => drop(failures.refused.insert(key.clone(), ObjectFailure::Refused)),
-            5 => drop(failures.refused.insert(key.clone(), ObjectFailure::Busy)),
+            4 => drop(failures.refused.insert(key.clone(), REFUSED)),
+            5 => drop(failures.refused.insert(key.clone(), BUSY)),
             _ => {}
         }
         drop(if fault == 0 { objects.remove(&key) } else { objects.insert(key, bytes.into()) });
