@@ -314,8 +314,6 @@ impl Catalog {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use bftfs_state::value_digest;
     use bftfs_store::system;
 
@@ -324,7 +322,7 @@ mod tests {
     #[test]
     fn a_list_that_decays_without_a_new_stamp_is_noticed_behind_many_others() {
         let dir = system::record::memory();
-        let folder: Folder = Arc::new(system::disk(dir.path()));
+        let folder = Folder::plain(system::disk(dir.path()));
         let (digest, other) = (value_digest(b"a"), value_digest(b"b"));
         let mut catalog = Catalog::create(&folder, None, Share::NONE).unwrap();
         // As many entries as 8 GiB of contents have.

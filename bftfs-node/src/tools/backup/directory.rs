@@ -9,7 +9,7 @@ use bftfs_node_server::certified::Certified;
 use bftfs_proto::codec;
 use serde::Serialize;
 
-use super::folder::{Access, Folders, write_file};
+use super::folder::{Access, Folders};
 use super::packs::{PackWriter, Packs, Purpose, sentinel};
 use super::series::Series;
 use super::share::Share;
@@ -240,7 +240,7 @@ impl Directory {
     fn write(&self, backup: &Certified, files: &[String]) -> io::Result<u64> {
         let bytes = encode(backup);
         for file in files {
-            write_file(&self.folders.backups, file, &bytes)?;
+            self.folders.backups.write(file, &bytes)?;
             self.folders.backups.sync_names()?;
         }
         Ok((files.len() * bytes.len()) as u64)

@@ -3,12 +3,14 @@
 use std::ffi::OsString;
 use std::fmt::Debug;
 use std::io;
+use std::ops::Deref;
 use std::path::Path;
 use std::sync::Arc;
 
 use bftfs_store::bucket::Stamp;
 use bytes::Bytes;
 
+use super::encrypted::Cipher;
 use super::key::Key;
 
 /// What a command does with the backups.
@@ -54,17 +56,63 @@ pub(super) struct Folders {
     pub(super) _lock: Box<dyn Debug>,
 }
 
-pub(super) type Folder = Arc<dyn FolderCalls>;
+/// Files that are written once, and get their names when they are whole. With a key, its callers
+/// see only plaintext, and its offsets and sizes.
+#[derive(Clone, Debug)]
+pub(super) struct Folder {
+    pub(super) stored: Arc<dyn FolderCalls>,
+    pub(super) cipher: Option<Cipher>,
+}
 
-/// Files that are written once, and get their names when they are whole.
-pub(super) trait FolderCalls: Debug + Send + Sync {
-    /// The key with which its files are encrypted.
-    fn key(&self) -> Option<&Key> {
-        None
+impl Folder {
+    pub(super) fn plain(stored: impl FolderCalls + 'static) -> Self {
+        Self { stored: Arc::new(stored), cipher: None }
     }
+
+    pub(super) fn key(&self) -> Option<&Key> {
+        self.cipher.as_ref().map(|cipher| &cipher.key)
+    }
+
+    pub(super) fn size(&self, name: &str) -> anyhow::Result<u64> {
+        let stored = self.stored_size(name)?;
+        Ok(if self.cipher.is_some() { Cipher::size_of_plaintext(stored) } else { stored })
+    }
+
+    pub(super) fn read(&self, name: &str, at: u64, len: usize) -> io::Result<Bytes> {
+        match &self.cipher {
+            Some(cipher) => cipher.read(&*self.stored, name, at..at + len as u64),
+            None => self.read_stored(name, at, len),
+        }
+    }
+
+    /// Begins a file. There is one at a time. A folder with a key needs its name now.
+    pub(super) fn begin(&self, name: Option<&str>) -> io::Result<Box<dyn NewFile>> {
+        let file = self.stored.clone().begin_stored()?;
+        let Some(cipher) = &self.cipher else { return Ok(file) };
+        Ok(cipher.begin(file, name.expect("the name of an encrypted pack is chosen first")))
+    }
+
+    /// Writes a whole file, in place of any other of this name.
+    pub(super) fn write(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
+        let mut file = self.begin(Some(name))?;
+        file.append(bytes)?;
+        file.finish(name)
+    }
+}
+
+impl Deref for Folder {
+    type Target = dyn FolderCalls;
+
+    fn deref(&self) -> &Self::Target {
+        &*self.stored
+    }
+}
+
+/// The files of a [`Folder`] as they are stored.
+pub(super) trait FolderCalls: Debug + Send + Sync {
     /// The name of a file in messages.
     fn shown(&self, name: &str) -> String;
-    /// Sorted. [`Self::stamp`] and [`Self::size`] may answer as of the last such call.
+    /// Sorted. [`Self::stamp`] and [`Self::stored_size`] may answer as of the last such call.
     fn names(&self) -> anyhow::Result<Vec<String>>;
     fn stamp(&self, name: &str) -> Option<Stamp>;
     /// False only if it is known to be absent.
@@ -72,11 +120,10 @@ pub(super) trait FolderCalls: Debug + Send + Sync {
         self.stamp(name).is_some()
     }
     /// Fails unless it is a file that can be read without waiting for ever.
-    fn size(&self, name: &str) -> anyhow::Result<u64>;
+    fn stored_size(&self, name: &str) -> anyhow::Result<u64>;
     /// Reads exactly `len` bytes. [`super::unchecked::is_refusal`] tells what an error means.
-    fn read(&self, name: &str, at: u64, len: usize) -> io::Result<Bytes>;
-    /// Begins a file. There is one at a time. A folder with a key needs its name now.
-    fn begin(self: Arc<Self>, name: Option<&str>) -> io::Result<Box<dyn NewFile>>;
+    fn read_stored(&self, name: &str, at: u64, len: usize) -> io::Result<Bytes>;
+    fn begin_stored(self: Arc<Self>) -> io::Result<Box<dyn NewFile>>;
     fn remove(&self, name: &str) -> io::Result<()>;
     /// Removes the files of the pack of this name.
     fn remove_pack(&self, _pack: &str, files: &[String]) -> io::Result<()> {
@@ -102,13 +149,6 @@ pub(super) trait FolderCalls: Debug + Send + Sync {
     fn is_remote(&self) -> bool {
         false
     }
-}
-
-/// Writes a whole file, in place of any other of this name.
-pub(super) fn write_file(folder: &Folder, name: &str, bytes: &[u8]) -> io::Result<()> {
-    let mut file = folder.clone().begin(Some(name))?;
-    file.append(bytes)?;
-    file.finish(name)
 }
 
 /// A file that has no name yet.

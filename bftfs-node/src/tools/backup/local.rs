@@ -13,7 +13,7 @@ use bftfs_store::disk::{Disk, DiskFile};
 use bftfs_store::system;
 use bytes::Bytes;
 
-use super::folder::{Access, FolderCalls, Folders, NewFile, Place};
+use super::folder::{Access, Folder, FolderCalls, Folders, NewFile, Place};
 
 /// The name of a file until it is complete and durable.
 const UNFINISHED: &str = "unfinished";
@@ -71,8 +71,8 @@ impl Place for Local {
         Ok(Folders {
             shown: shown.to_string(),
             identity: path.canonicalize().unwrap_or_else(|_| path.clone()).into(),
-            backups: Arc::new(backups),
-            packs: Arc::new(packs),
+            backups: Folder::plain(backups),
+            packs: Folder::plain(packs),
             _lock: Box::new(lock),
         })
     }
@@ -124,17 +124,17 @@ impl FolderCalls for Disk {
         !fs::symlink_metadata(self.path(name)).is_err_and(|it| it.kind() == io::ErrorKind::NotFound)
     }
 
-    fn size(&self, name: &str) -> anyhow::Result<u64> {
+    fn stored_size(&self, name: &str) -> anyhow::Result<u64> {
         let found = fs::metadata(self.path(name))?;
         ensure!(found.is_file(), "it is not a regular file");
         Ok(found.len())
     }
 
-    fn read(&self, name: &str, at: u64, len: usize) -> io::Result<Bytes> {
+    fn read_stored(&self, name: &str, at: u64, len: usize) -> io::Result<Bytes> {
         Ok(self.open(name)?.read_vec(len, at)?.into())
     }
 
-    fn begin(self: Arc<Self>, _: Option<&str>) -> io::Result<Box<dyn NewFile>> {
+    fn begin_stored(self: Arc<Self>) -> io::Result<Box<dyn NewFile>> {
         self.remove_unfinished()?;
         Ok(Box::new(Unfinished { file: self.create(UNFINISHED)?, disk: self, len: 0 }))
     }

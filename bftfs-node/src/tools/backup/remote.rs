@@ -18,7 +18,7 @@ use self::doomed::DoomedPacks;
 use self::folder::BucketFolder;
 use self::lock::Lock;
 use self::retry::Retrying;
-use super::folder::{Access, Folders, Place};
+use super::folder::{Access, Folder, Folders, Place};
 use super::local::Local;
 
 /// Reads a file of settings. Returns its place, and its key as it is written.
@@ -87,8 +87,8 @@ impl Place for Arc<Lock> {
         self.acquire(access).with_context(|| format!("cannot lock {shown}"))?;
         let writes = matches!(access, Access::Create | Access::Change);
         let doomed = writes.then(|| DoomedPacks::list(self)).transpose()?;
-        let backups = BucketFolder::new(self.clone(), backups, None);
-        let packs = BucketFolder::new(self.clone(), packs, doomed);
+        let backups = Folder::plain(BucketFolder::new(self.clone(), backups, None));
+        let packs = Folder::plain(BucketFolder::new(self.clone(), packs, doomed));
         let lock = Box::new(self.clone());
         let identity = format!("{shown}/{below}").trim_end_matches('/').into();
         Ok(Folders { identity, shown, backups, packs, _lock: lock })

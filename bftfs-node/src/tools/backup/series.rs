@@ -3,13 +3,12 @@
 //! Each key has a folder of its own. So a wrong key finds nothing, and cannot take it for damage.
 
 use std::path::Path;
-use std::sync::Arc;
 
 use anyhow::{Context as _, bail, ensure};
 use tracing::warn;
 
 use super::directory::{Directory, Ordered, in_order};
-use super::encrypted::EncryptedFolder;
+use super::encrypted::Cipher;
 use super::folder::{Access, Place};
 use super::key::{Key, is_id};
 use super::local::Local;
@@ -95,13 +94,8 @@ impl Series {
     pub(super) fn open(&self, access: Access) -> anyhow::Result<Directory> {
         let superseded = if access == Access::Create { None } else { self.look_around(access)? };
         let mut folders = self.place.open(&below(self.id()), access)?;
-        if let Some(key) = &self.key {
-            for (name, folder) in [("backups", &mut folders.backups), ("packs", &mut folders.packs)]
-            {
-                let (stored, key) = (folder.clone(), key.clone());
-                *folder = Arc::new(EncryptedFolder { stored, name, key });
-            }
-        }
+        [folders.backups.cipher, folders.packs.cipher] =
+            ["backups", "packs"].map(|folder| Some(Cipher { folder, key: self.key.clone()? }));
         Ok(Directory { folders, pack_bytes: PACK_BYTES, superseded })
     }
 

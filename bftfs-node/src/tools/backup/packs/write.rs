@@ -8,7 +8,7 @@ use tracing::{info, warn};
 
 use super::files::{PackFiles, has_blocks};
 use super::list::{BLOCKS_MAX, Kind, LISTED, List, METADATA_BYTES, PADDING};
-use crate::tools::backup::folder::{Folder, NewFile, write_file};
+use crate::tools::backup::folder::{Folder, NewFile};
 use crate::tools::backup::key::Key;
 use crate::tools::backup::unchecked::is_unchecked;
 
@@ -76,7 +76,7 @@ impl Filling {
 
     fn flush(&mut self, folder: &Folder) -> io::Result<Box<dyn NewFile>> {
         let name = self.name.as_ref().map(|name| PackFiles::whole(name, Kind::Contents).first());
-        let begin = || folder.clone().begin(name.as_deref());
+        let begin = || folder.begin(name.as_deref());
         let mut file = self.file.take().map_or_else(begin, Ok)?;
         file.append(&self.buffer)?;
         Ok(file)
@@ -159,7 +159,7 @@ impl PackWriter {
 
     fn write(&mut self, name: &str, bytes: &[u8]) -> io::Result<()> {
         self.bytes += bytes.len() as u64;
-        write_file(&self.folder, name, bytes)
+        self.folder.write(name, bytes)
     }
 
     /// Writes the file that a pack lacks, or whose list is damaged. With `recheck`, it also looks

@@ -29,9 +29,9 @@ pub(super) struct BucketFolder {
 }
 
 impl BucketFolder {
-    pub(super) fn new(lock: Arc<Lock>, name: String, doomed: Option<DoomedPacks>) -> Arc<Self> {
+    pub(super) fn new(lock: Arc<Lock>, name: String, doomed: Option<DoomedPacks>) -> Self {
         let (known, unconfirmed, ahead) = Default::default();
-        Arc::new(Self { lock, name, known, unconfirmed, ahead, doomed })
+        Self { lock, name, known, unconfirmed, ahead, doomed }
     }
 
     fn object(&self, name: &str) -> String {
@@ -78,18 +78,18 @@ impl FolderCalls for BucketFolder {
         self.known.lock().get(name).copied()
     }
 
-    fn size(&self, name: &str) -> anyhow::Result<u64> {
+    fn stored_size(&self, name: &str) -> anyhow::Result<u64> {
         Ok(self.stamp(name).context("it is gone")?.0)
     }
 
-    fn read(&self, name: &str, at: u64, len: usize) -> io::Result<Bytes> {
+    fn read_stored(&self, name: &str, at: u64, len: usize) -> io::Result<Bytes> {
         self.check_reachable()?;
         let (wanted, mut ahead) = (at..at + len as u64, self.ahead.lock());
         if let Some(bytes) = if len == 0 { Some(Bytes::new()) } else { ahead.get(name, &wanted) } {
             return Ok(bytes);
         }
         let (bucket, key) = (&self.lock.bucket, self.object(name));
-        let size = self.size(name).map_err(io::Error::other)?;
+        let size = self.stored_size(name).map_err(io::Error::other)?;
         if wanted.end > size {
             return Err(io::Error::other("it is cut off"));
         }
@@ -107,7 +107,7 @@ impl FolderCalls for BucketFolder {
         Ok(ahead.get(name, &wanted).expect("the newest piece stays"))
     }
 
-    fn begin(self: Arc<Self>, _: Option<&str>) -> io::Result<Box<dyn NewFile>> {
+    fn begin_stored(self: Arc<Self>) -> io::Result<Box<dyn NewFile>> {
         Ok(Box::new(Upload { folder: self, bytes: Vec::new() }))
     }
 

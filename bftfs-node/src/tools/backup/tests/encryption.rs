@@ -6,7 +6,6 @@ use bftfs_state::value_digest;
 use bftfs_store::encryption::{STORED_UNIT_BYTES, UNIT_BYTES};
 
 use super::*;
-use crate::tools::backup::folder::write_file;
 use crate::tools::backup::series::KEYS;
 
 fn encrypted() -> World {
@@ -86,7 +85,7 @@ fn no_nonce_is_used_again_for_the_same_file() {
     let world = encrypted();
     let (dir, mut nonces) = (world.open(&world.backups()), BTreeSet::new());
     for _ in 0..2 {
-        let mut file = dir.folders.packs.clone().begin(Some("a.pack")).unwrap();
+        let mut file = dir.folders.packs.begin(Some("a.pack")).unwrap();
         for len in [1, UNIT_BYTES - 1, 3 * UNIT_BYTES + 5, 0, UNIT_BYTES] {
             file.append(&vec![1; len]).unwrap();
         }
@@ -103,7 +102,7 @@ fn no_nonce_is_used_again_for_the_same_file() {
 fn a_file_that_was_cut_has_no_end_but_keeps_its_whole_units() {
     let world = encrypted();
     let packs = world.open(&world.backups()).folders.packs;
-    write_file(&packs, "a.pack", &[0; 2 * UNIT_BYTES]).unwrap();
+    packs.write("a.pack", &[0; 2 * UNIT_BYTES]).unwrap();
     let path = &world.encrypted_files("pack")[0];
     let stored = fs::read(path).unwrap();
     for beyond in [0, 1, 27, 28, 29, 100, STORED_UNIT_BYTES, STORED_UNIT_BYTES + 27] {

@@ -28,15 +28,15 @@ impl FolderCalls for Counted {
     fn stamp(&self, name: &str) -> Option<Stamp> {
         self.0.stamp(name)
     }
-    fn size(&self, name: &str) -> anyhow::Result<u64> {
+    fn stored_size(&self, name: &str) -> anyhow::Result<u64> {
         self.0.size(name)
     }
-    fn read(&self, name: &str, at: u64, len: usize) -> io::Result<Bytes> {
+    fn read_stored(&self, name: &str, at: u64, len: usize) -> io::Result<Bytes> {
         self.1.fetch_add(len as u64, Ordering::Relaxed);
         self.0.read(name, at, len)
     }
-    fn begin(self: Arc<Self>, name: Option<&str>) -> io::Result<Box<dyn NewFile>> {
-        self.0.clone().begin(name)
+    fn begin_stored(self: Arc<Self>) -> io::Result<Box<dyn NewFile>> {
+        self.0.begin(None)
     }
     fn remove(&self, name: &str) -> io::Result<()> {
         self.0.remove(name)
@@ -87,7 +87,7 @@ fn cost(world: &mut World, mut dir: Directory) -> [u64; 4] {
         files.retain(|path, _| path.parent().unwrap().ends_with("tables"));
         files
     };
-    dir.folders.packs = Arc::new(Counted(dir.folders.packs.clone(), of_packs.clone()));
+    dir.folders.packs = Folder::plain(Counted(dir.folders.packs.clone(), of_packs.clone()));
     let before = tables();
     let stored = take(&dir, &backup, &read, Some(&home), Share::NONE).unwrap().written_bytes;
     let new = tables().into_iter().filter(|(path, _)| !before.contains_key(path));
