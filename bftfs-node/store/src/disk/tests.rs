@@ -90,8 +90,6 @@ fn more_parts_than_one_call_takes_are_written_and_read_back() {
 
 /// Reads the payload of `identity` and derives the seal from it.
 pub(crate) fn open_identity_for_tests(path: &Path) -> (Vec<u8>, Seal) {
-    let payload =
-        Blob::read(&system::disk(path), "identity", b"bftfs-ID", &Seal::OPEN, 1 << 10).unwrap();
-    let kept: IdentityFile = postcard::from_bytes(&payload).unwrap();
-    (payload, Seal::new(&kept.secret))
+    let kept = IdentityFile::read_copy(&system::disk(path), "identity").unwrap();
+    (postcard::to_vec(&kept).unwrap(), Seal::new(&kept.secret))
 }
