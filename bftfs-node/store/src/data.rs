@@ -20,7 +20,7 @@ use crate::error::DataError;
 use crate::format::{COLD_FORMAT, Owner};
 use crate::journal::{self, DurableMark, Entry, Gap, Journal};
 use crate::layout::object::ObjectNames;
-use crate::layout::superblock::{LoadedCheckpoint, SLOTS, Superblock};
+use crate::layout::superblock::{LoadedCheckpoint, SLOTS};
 use crate::options::{DataOptions, SyncPolicy};
 use crate::records;
 use crate::site::Site;
@@ -200,11 +200,6 @@ pub struct ReadOnlyData {
 }
 
 impl ReadOnlyData {
-    /// Whether the store has a checkpoint. Only its superblocks are read.
-    pub fn has_checkpoint(&self) -> Result<bool, DataError> {
-        Ok(Superblock::newest(&self.store.disk, &self.seal)?.0.newest.is_some())
-    }
-
     /// Sets [`DataOptions::skips_refused`].
     pub fn skip_refused(&mut self, skips: bool) {
         self.options.skips_refused = skips;
