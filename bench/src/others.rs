@@ -23,7 +23,7 @@ pub(crate) enum Other {
     Faults(faults::FaultsOptions),
     /// The bad days of docs/recovery.md: what operators do, and what users notice
     Rehearse(faults::rehearse::RehearseOptions),
-    /// Cost of a replica's store: many files, starts, and bytes written
+    /// The bytes that a replica writes for each byte that a user writes
     Store(store::Options),
     /// Replicas larger than their memory and their disks: many files, copies and cold packs
     Scale(store::scale::Options),

@@ -1,241 +1,237 @@
-//! The cost of a replica's store.
+//! Write amplification: the bytes that a replica writes to disk per byte that a user writes.
 
-use std::time::Instant;
+use std::fs::{self, File};
+use std::io::Write as _;
+use std::os::unix::fs::FileExt as _;
+use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
 use bftfs_dev::{Durability, MountMode, say};
-use bftfs_proto::config::REPLICAS_MAX;
 use clap::Args;
+use serde::Serialize;
 use serde_json::json;
 
-use crate::bytes::Bytes;
+use crate::bytes::{self, Bytes};
+use crate::figure::up_to;
+use crate::fill::{self, CHUNK_BYTES, Noise};
 use crate::free_space::FreeSpace;
-use crate::{machine, output};
+use crate::stats::Summary;
+use crate::{interrupt, local_disk, machine, output, procstat};
 
-mod amplification;
 pub(crate) mod client;
 mod files;
-mod report;
 pub(crate) mod scale;
-mod start;
 pub(crate) mod testbed;
 
-use files::{DIRECTORY_FILES, Population};
-use report::Report;
+use client::Client;
 use testbed::{Plan, Testbed};
 
-/// Maximum disk space of a small file, in a store that is being rewritten.
-const FILE_DISK_BYTES: u64 = 4096;
+/// Size of a small file and of an overwrite.
+const SMALL_BYTES: usize = 4096;
+/// Number of small files per directory.
+const DIRECTORY_FILES: usize = 100;
 /// Stores that must fit on the disk while one is rewritten after files were removed.
 const REWRITTEN: u64 = 3;
+/// So that the journal is written, but the time of its syncs does not count.
+const DURABILITY: Durability = Durability::Replicated;
 
 /// Options of `bftfs-bench store`.
 #[derive(Debug, Args)]
 pub(crate) struct Options {
-    /// Measure only these parts
-    #[arg(long, value_name = "PART,PART", value_delimiter = ',', value_enum)]
-    only: Vec<Part>,
-    /// Number of replicas, the first of which is measured; start requires one
-    #[arg(
-        long,
-        value_name = "N",
-        default_value_t = 1,
-        value_parser = clap::value_parser!(u32).range(1..=REPLICAS_MAX as i64)
-    )]
-    replicas: u32,
-    /// Whether votes, and thus the store, wait for the disk
-    #[arg(long, value_enum, default_value_t = Durability::Replicated)]
-    durability: Durability,
-    /// How the mount executes reads
-    #[arg(long, value_enum, default_value_t)]
-    mode: MountMode,
     /// Rounds; medians are reported
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=1000))]
-    rounds: u16,
-    /// files: numbers of files to measure with; start uses the largest
-    #[arg(
-        long,
-        value_name = "N,N",
-        value_delimiter = ',',
-        default_values_t = [10_000, 100_000, 1_000_000],
-        value_parser = clap::value_parser!(u32).range(10..)
-    )]
-    files: Vec<u32>,
-    /// files: operations of each kind per round
-    #[arg(
-        long,
-        value_name = "N",
-        default_value_t = 2000,
-        value_parser = clap::value_parser!(u32).range(1..)
-    )]
-    sample: u32,
-    /// start: number of starts of each kind
-    #[arg(
-        long,
-        value_name = "N",
-        default_value_t = 3,
-        value_parser = clap::value_parser!(u16).range(1..=1000)
-    )]
-    starts: u16,
-    /// amplification: number of small files, 4 KiB each
-    #[arg(
-        long,
-        value_name = "N",
-        default_value_t = 1000,
-        value_parser = clap::value_parser!(u32).range(1..)
-    )]
-    small_files: u32,
-    /// amplification: size of the large file
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=1000))]
+    rounds: u64,
+    /// Number of small files, 4 KiB each
+    #[arg(long, value_name = "N", default_value_t = 1000, value_parser = up_to(u32::MAX.into()))]
+    small_files: usize,
+    /// Size of the large file
     #[arg(long, value_name = "BYTES", default_value = "256MiB")]
     amplified_bytes: Bytes,
-    /// amplification: number of overwrites, 4 KiB each
-    #[arg(
-        long,
-        value_name = "N",
-        default_value_t = 2000,
-        value_parser = clap::value_parser!(u32).range(1..)
-    )]
-    overwrites: u32,
-    /// amplification: size of the overwritten file
+    /// Number of overwrites, 4 KiB each
+    #[arg(long, value_name = "N", default_value_t = 2000, value_parser = up_to(u32::MAX.into()))]
+    overwrites: usize,
+    /// Size of the overwritten file
     #[arg(long, value_name = "BYTES", default_value = "64MiB")]
     overwritten_bytes: Bytes,
     #[command(flatten)]
     paths: output::RunPaths,
 }
 
-/// A part of the measurements.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-enum Part {
-    /// Rates of create, stat, read and delete, and memory, by number of files
-    Files,
-    /// Start after a clean stop and after a kill
-    Start,
-    /// Bytes written to disk per byte of user data
-    Amplification,
+/// The result of one case.
+#[derive(Debug, Serialize)]
+struct Case {
+    what: String,
+    /// Bytes written by the user; 0 if only the flush is measured.
+    user_bytes: u64,
+    written: Written,
 }
 
-impl Options {
-    fn wants(&self, part: Part) -> bool {
-        self.only.is_empty() || self.only.contains(&part)
-    }
-
-    /// Returns the numbers of files in ascending order.
-    fn sizes(&self) -> Result<Vec<usize>> {
-        let mut sizes =
-            self.files.iter().map(|&n| Ok(usize::try_from(n)?)).collect::<Result<Vec<_>>>()?;
-        sizes.sort_unstable();
-        sizes.dedup();
-        if let Some(odd) = sizes.iter().find(|size| !size.is_multiple_of(DIRECTORY_FILES)) {
-            anyhow::bail!("--files {odd}: it must be a multiple of {DIRECTORY_FILES}");
-        }
-        Ok(sizes)
-    }
-
-    fn amounts(&self) -> Result<amplification::Amounts> {
-        for (name, bytes) in
-            [("amplified", self.amplified_bytes), ("overwritten", self.overwritten_bytes)]
-        {
-            ensure!(bytes.0 > 0, "--{name}-bytes: must be greater than 0");
-        }
-        Ok(amplification::Amounts {
-            small_files: usize::try_from(self.small_files)?,
-            large: self.amplified_bytes,
-            overwrites: usize::try_from(self.overwrites)?,
-            overwritten: self.overwritten_bytes,
-            rounds: self.rounds.into(),
-        })
-    }
+/// Bytes written until everything was in the store, over all rounds.
+#[derive(Debug, Serialize)]
+struct Written {
+    /// By the replica's system calls.
+    replica: Summary,
+    /// By the disk, for all processes; `None` if unknown.
+    disk: Option<Summary>,
 }
 
-/// Runs the measurements, prints their tables and writes the report. If a measurement fails, the
-/// results of the earlier ones are still reported.
+/// Runs the measurements, prints their table and writes the report.
 ///
 /// # Errors
-/// If a replica cannot be set up or fails, there is not enough space, or the report cannot be
+/// If the replica cannot be set up or fails, there is not enough space, or the report cannot be
 /// written.
 pub(crate) fn run(options: &Options) -> Result<()> {
     options.paths.check()?;
-    ensure!(
-        options.replicas == 1 || !options.wants(Part::Start),
-        "--replicas {}: start measures a single replica, because others would answer in its place; \
-        choose other parts with --only",
-        options.replicas
-    );
+    let Options { rounds, amplified_bytes, overwritten_bytes, .. } = *options;
+    for (name, bytes) in [("amplified", amplified_bytes), ("overwritten", overwritten_bytes)] {
+        ensure!(bytes.0 > 0, "--{name}-bytes: must be greater than 0");
+    }
+    let needed = amplified_bytes.0.saturating_mul((rounds + 1) * REWRITTEN);
+    FreeSpace::of(&options.paths.dir).require(needed, "this run")?;
     let mut settings = machine::describe();
     settings.extend([
         ("pinning", json!(machine::pinning(None))),
-        ("rounds", json!(options.rounds)),
-        ("sample", json!(options.sample)),
-        ("starts", json!(options.starts)),
-        ("mode", json!(options.mode.name())),
-        ("replicas", json!(options.replicas)),
-        ("durability", json!(options.durability.name())),
-        ("disk", json!(crate::local_disk::file_system(&options.paths.dir))),
+        ("rounds", json!(rounds)),
+        ("mode", json!(MountMode::default().name())),
+        ("replicas", json!(1)),
+        ("durability", json!(DURABILITY.name())),
+        ("disk", json!(local_disk::file_system(&options.paths.dir))),
     ]);
-    let dir = options.paths.temporary()?;
-    let plan = Plan {
-        parent: dir.path().to_owned(),
-        replicas: options.replicas,
-        durability: options.durability,
-        mode: options.mode,
-    };
-    let mut report = Report::new(settings);
-    let measured = measure(options, &plan, &mut report);
-    say(report.tables());
-    options.paths.write(&report)?;
-    measured
+    let cases = measure(options)?;
+    say(table(&cases));
+    options.paths.write(&json!({"settings": settings, "amplification": cases}))
 }
 
-fn measure(options: &Options, plan: &Plan, report: &mut Report) -> Result<()> {
-    let amounts = options.amounts()?;
-    let space = FreeSpace::of(&plan.parent);
-    measure_files(options, plan, &space, report)?;
-    let replicas = u64::from(plan.replicas);
-    let rewritten = |bytes: u64| bytes.saturating_mul(REWRITTEN * replicas);
-    if options.wants(Part::Amplification) {
-        let bytes = (amounts.rounds as u64 + 1).saturating_mul(amounts.large.0);
-        space.require(rewritten(bytes), "amplification")?;
-        let measured = amplification::measure(&Testbed::new(plan)?, &amounts);
-        report.amplification = measured.context("amplification")?;
+fn measure(options: &Options) -> Result<Vec<Case>> {
+    let Options { rounds, small_files, amplified_bytes: large, overwrites, .. } = *options;
+    let (parent, mode) = (options.paths.dir.clone(), MountMode::default());
+    let testbed = Testbed::new(&Plan { parent, replicas: 1, durability: DURABILITY, mode })?;
+    let (client, point) = (testbed.client()?, testbed.point());
+    let meter = Meter { testbed: &testbed, client: &client, rounds };
+    // The journal creates its segments only once and then reuses them.
+    eprintln!("warming up");
+    write_large(&point.join("warm-up"), large, u64::MAX)?;
+    testbed.settle(&client)?;
+    fs::remove_file(point.join("warm-up"))?;
+
+    let flush = "only the flush".to_owned();
+    let mut cases = vec![meter.case(flush, 0, &mut |_| Ok(()))?];
+    let what = format!("{small_files} files of {}", Bytes(SMALL_BYTES as u64));
+    let user = (small_files * SMALL_BYTES) as u64;
+    cases.push(meter.case(what, user, &mut |round| write_small(point, small_files, round))?);
+    let written = chunks(large) * CHUNK_BYTES as u64;
+    let what = format!("a file of {}", Bytes(written));
+    let mut write = |round| write_large(&point.join(format!("large-{round}")), large, round);
+    cases.push(meter.case(what, written, &mut write)?);
+    for round in 0..rounds {
+        fs::remove_file(point.join(format!("large-{round}")))?;
+    }
+    let (path, overwritten) = (point.join("overwritten"), options.overwritten_bytes);
+    write_large(&path, overwritten, 0)?;
+    let blocks = chunks(overwritten) * (CHUNK_BYTES / SMALL_BYTES) as u64;
+    let what = format!(
+        "{overwrites} overwrites of {} in {}",
+        Bytes(SMALL_BYTES as u64),
+        Bytes(chunks(overwritten) * CHUNK_BYTES as u64)
+    );
+    let user = (overwrites * SMALL_BYTES) as u64;
+    cases.push(meter.case(what, user, &mut |round| overwrite(&path, overwrites, blocks, round))?);
+    Ok(cases)
+}
+
+fn table(cases: &[Case]) -> comfy_table::Table {
+    let titles =
+        ["written", "by the user", "by the replica", "per byte", "by the disk", "per byte"];
+    let mut table = output::table(titles);
+    for Case { what, user_bytes, written } in cases {
+        let cells = [Some(written.replica), written.disk].into_iter().flat_map(|bytes| {
+            let median = bytes.map(|bytes| bytes.median);
+            let ratio = median.filter(|_| *user_bytes > 0).map(|it| it / *user_bytes as f64);
+            [median.map(bytes::show), ratio.map(|ratio| format!("{ratio:.2}"))]
+        });
+        let user = [what.clone(), Bytes(*user_bytes).to_string()];
+        table.add_row(user.into_iter().chain(cells.map(|it| it.unwrap_or_else(|| "–".into()))));
+    }
+    output::right(table, 1)
+}
+
+struct Meter<'a> {
+    testbed: &'a Testbed,
+    client: &'a Client,
+    rounds: u64,
+}
+
+impl Meter<'_> {
+    /// Runs `work` in every round. Before and after it, everything is in the store.
+    fn case(
+        &self,
+        what: String,
+        user_bytes: u64,
+        work: &mut dyn FnMut(u64) -> Result<()>,
+    ) -> Result<Case> {
+        let (mut replica, mut disk) = (Vec::new(), Vec::new());
+        for round in 0..self.rounds {
+            self.testbed.space().check()?;
+            let before = self.written()?;
+            work(round).with_context(|| what.clone())?;
+            let after = self.written()?;
+            let bytes = Bytes(after.0.saturating_sub(before.0));
+            eprintln!("{what}, round {}: {bytes} written by the replica", round + 1);
+            replica.push(bytes.0 as f64);
+            disk.extend(after.1.zip(before.1).map(|(to, from)| to.saturating_sub(from) as f64));
+        }
+        let replica = Summary::of(&replica).expect("rounds are at least one");
+        Ok(Case { what, user_bytes, written: Written { replica, disk: Summary::of(&disk) } })
+    }
+
+    /// Waits until everything is in the store and on the disk. Returns the bytes that the replica
+    /// and the disk have written since they started.
+    fn written(&self) -> Result<(u64, Option<u64>)> {
+        self.testbed.settle(self.client)?;
+        rustix::fs::sync();
+        let replica = procstat::written(self.testbed.pid()?)?;
+        Ok((replica, procstat::disk_written(self.testbed.cluster().dir())))
+    }
+}
+
+fn write_small(point: &Path, files: usize, round: u64) -> Result<()> {
+    let noise = Noise::new(3 + round);
+    for file in 0..files {
+        interrupt::check()?;
+        let dir = point.join(format!("small-{round}-{}", file / DIRECTORY_FILES));
+        if file % DIRECTORY_FILES == 0 {
+            fs::create_dir(&dir)?;
+        }
+        fs::write(dir.join(file.to_string()), noise.chunk(file as u64, SMALL_BYTES))?;
     }
     Ok(())
 }
 
-/// Measures the parts that need many files, which are created only once.
-fn measure_files(
-    options: &Options,
-    plan: &Plan,
-    space: &FreeSpace,
-    report: &mut Report,
-) -> Result<()> {
-    let wants = |part| options.wants(part);
-    if !wants(Part::Files) && !wants(Part::Start) {
-        return Ok(());
+fn chunks(bytes: Bytes) -> u64 {
+    bytes.0.div_ceil(CHUNK_BYTES as u64)
+}
+
+fn write_large(path: &Path, bytes: Bytes, round: u64) -> Result<()> {
+    let (noise, mut chunk) = (Noise::new(fill::mix(round)), vec![0; CHUNK_BYTES]);
+    let mut file = File::create_new(path)?;
+    for number in 0..chunks(bytes) {
+        interrupt::check()?;
+        noise.fill(number, &mut chunk);
+        file.write_all(&chunk)?;
     }
-    let sizes = options.sizes()?;
-    let largest = sizes.last().copied().context("--files: at least one number is needed")?;
-    let needed = largest as u64 * FILE_DISK_BYTES * u64::from(plan.replicas);
-    space.require(needed, &format!("{largest} files"))?;
-    let mut testbed = Testbed::new(plan)?;
-    let client = testbed.client()?;
-    let mut population = Population::new(&client)?;
-    for &size in sizes.iter().filter(|size| wants(Part::Files) || **size == largest) {
-        let start = Instant::now();
-        population.grow(&testbed, &client, size)?;
-        let seconds = start.elapsed().as_secs_f64();
-        testbed.settle(&client)?;
-        if wants(Part::Files) {
-            let (sample, rounds) = (usize::try_from(options.sample)?, options.rounds.into());
-            let measured = files::measure(&testbed, &population, sample, rounds, seconds);
-            report.files.push(measured.context("files")?);
-        }
+    file.sync_all()?;
+    Ok(())
+}
+
+/// Overwrites random blocks of the first `blocks` ones.
+fn overwrite(path: &Path, count: usize, blocks: u64, round: u64) -> Result<()> {
+    let (noise, file) = (Noise::new(3), File::options().write(true).open(path)?);
+    for number in 0..count as u64 {
+        interrupt::check()?;
+        let number = fill::mix(round) ^ number;
+        let block = fill::mix(number) % blocks;
+        file.write_all_at(&noise.chunk(number, SMALL_BYTES), block * SMALL_BYTES as u64)?;
     }
-    testbed.unmount()?;
-    if wants(Part::Start) {
-        // A client that reconnects during the starts would disturb the measurement.
-        drop(client);
-        let measured = start::measure(&testbed, population.files(), options.starts);
-        report.start = Some(measured.context("start")?);
-    }
+    file.sync_all()?;
     Ok(())
 }

@@ -183,22 +183,12 @@ mod long {
         let report = run(&[
             "store",
             "--rounds=1",
-            "--files=100,200",
-            "--sample=20",
-            "--starts=1",
             "--small-files=20",
             "--amplified-bytes=2MiB",
             "--overwrites=20",
             "--overwritten-bytes=1MiB",
         ]);
         let report = report.expect("it works");
-        for size in report["files"].as_array().expect("sizes") {
-            for op in ["create", "stat", "read", "delete"] {
-                assert!(size["rates"][op]["median"].as_f64() > Some(0.0), "{op}: {size}");
-            }
-            assert!(size["memory"]["resident"].as_u64() > Some(1 << 20), "{size}");
-        }
-        assert!(report["start"]["killed_seconds"]["median"].as_f64() > Some(0.0));
         let cases = report["amplification"].as_array().expect("cases");
         assert_eq!(cases.len(), 4);
         for case in &cases[1..] {

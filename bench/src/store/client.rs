@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use bftfs_client::{Connection, undelegated};
 use bftfs_dev::DevCluster;
 use bftfs_fs::history::History;
-use bftfs_fs::{Call, Credentials, Ino, Operation, Response, Touch, access};
+use bftfs_fs::{Call, Credentials, Ino, Operation, Response};
 use bftfs_net::ClientHandle;
 use bftfs_proto::client::How;
 
@@ -36,22 +36,6 @@ impl Client {
         self.ask(Operation::Null, How::Ordered).map(drop)
     }
 
-    pub(super) fn mkdir(&self, parent: Ino, name: &str) -> Result<Ino> {
-        ino(self.ask(Operation::Mkdir { parent, name: bytes(name), mode: 0o755 }, How::Ordered)?)
-    }
-
-    pub(super) fn create(&self, parent: Ino, name: &str) -> Result<Ino> {
-        let operation = Operation::Create {
-            parent,
-            name: bytes(name),
-            mode: 0o644,
-            exclusive: true,
-            mask: access::WRITE,
-            truncate: false,
-        };
-        ino(self.ask(operation, How::Ordered)?)
-    }
-
     /// Writes `data` at the beginning of the file.
     pub(super) fn write(&self, ino: Ino, data: &[u8]) -> Result<()> {
         let operation =
@@ -66,16 +50,6 @@ impl Client {
     pub(super) fn lookup(&self, parent: Ino, name: &str) -> Result<Ino> {
         let found = self.ask(Operation::Lookup { parent, name: bytes(name) }, How::Read);
         ino(found.with_context(|| format!("cannot find {name}"))?)
-    }
-
-    /// Reads the beginning of a file. This is a fast read, which takes no sequence number.
-    pub(super) fn read(&self, ino: Ino, length: usize) -> Result<Vec<u8>> {
-        let length = u32::try_from(length)?;
-        let operation = Operation::Read { ino, offset: 0, length, touch: Touch::Never };
-        match self.ask(operation, How::Read)? {
-            Response::Data(data) => Ok(data.to_bytes().to_vec()),
-            other => unexpected(&other),
-        }
     }
 
     /// Lists the snapshots. For administrators.

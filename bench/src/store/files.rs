@@ -1,48 +1,27 @@
-//! The cost of operations and the memory of a replica by number of files.
+//! Many small files, and calls on samples of them.
 
-use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
-use std::time::Instant;
 
 use anyhow::{Context as _, Result, ensure};
 use bftfs_fs::{FileType, Ino, Operation, ROOT, Response};
-use serde::Serialize;
 
 use super::client::{Client, ino};
-use super::testbed::{Memory, Testbed};
-use crate::fill::{self, Noise};
+use crate::fill::Noise;
 use crate::interrupt;
-use crate::stats::Summary;
 
 /// Files per directory.
 pub(super) const DIRECTORY_FILES: usize = 10;
 /// Size of a file.
-pub(super) const FILE_BYTES: usize = 64;
-/// Directories that are filled concurrently.
-const THREADS: usize = 32;
-/// Directories between two checks of the free space.
-const SPACE_CHECK_DIRECTORIES: usize = 256;
+const FILE_BYTES: usize = 64;
 /// The directory that contains all others.
 const TOP: &str = "files";
 /// Distance between two consecutively visited files, in thousandths of all files.
 const STRIDE_MILLE: usize = 618;
 
-/// The results for a number of files.
-#[derive(Debug, Serialize)]
-pub(super) struct Size {
-    pub(super) files: usize,
-    /// Seconds needed to create the files since the previous size.
-    pub(super) fill_seconds: f64,
-    /// Operations per second.
-    pub(super) rates: BTreeMap<Op, Summary>,
-    pub(super) memory: Memory,
-}
-
 /// A measured operation, on files spread over the file system.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-#[serde(rename_all = "lowercase")]
+#[derive(Clone, Copy, Debug)]
 pub(super) enum Op {
     /// Create, write and close.
     Create,
@@ -88,11 +67,6 @@ pub(super) struct Population {
 }
 
 impl Population {
-    /// Creates the top directory, without files.
-    pub(super) fn new(client: &Client) -> Result<Self> {
-        Ok(Self { top: client.mkdir(ROOT, TOP)?, files: 0, noise: Noise::new(1) })
-    }
-
     /// Creates the top directory and `files` files through `execute`, one after the other.
     pub(super) fn made_by(
         files: usize,
@@ -118,26 +92,6 @@ impl Population {
         self.files
     }
 
-    /// Creates files until there are `files`, which must be a multiple of [`DIRECTORY_FILES`].
-    pub(super) fn grow(&mut self, testbed: &Testbed, client: &Client, files: usize) -> Result<()> {
-        let (from, to) = (self.files / DIRECTORY_FILES, files / DIRECTORY_FILES);
-        let label = format!("directories of {DIRECTORY_FILES} files, up to {files} files");
-        fill::run_parallel_with_progress(&label, to.saturating_sub(from), THREADS, |step| {
-            if step.is_multiple_of(SPACE_CHECK_DIRECTORIES) {
-                testbed.space().check()?;
-            }
-            let directory = from + step;
-            let parent = client.mkdir(self.top, &directory_name(directory))?;
-            let first = directory * DIRECTORY_FILES;
-            for file in first..first + DIRECTORY_FILES {
-                client.write(client.create(parent, &file_name(file))?, &self.contents(file))?;
-            }
-            Ok(())
-        })?;
-        self.files = files;
-        Ok(())
-    }
-
     /// Returns at most `count` files, spread over the file system. Files that were deleted and
     /// created again come last: in the state they are adjacent, in the order of their creation.
     pub(super) fn some_files(&self, client: &Client, count: usize) -> Result<Vec<Ino>> {
@@ -155,8 +109,18 @@ impl Population {
         client.lookup(parent, &file_name(file))
     }
 
+    /// Performs an operation on a [sample](Self::sample), through the mount at `point`.
+    pub(super) fn call(&self, op: Op, point: &Path, round: usize, count: usize) -> Result<()> {
+        let of = |file| (self.path(point, file), self.contents(file));
+        for (path, contents) in Vec::from_iter(self.sample(round, count).map(of)) {
+            interrupt::check()?;
+            op.run(&path, &contents).with_context(|| path.display().to_string())?;
+        }
+        Ok(())
+    }
+
     /// Returns at most `count` files. Each round has different ones, as long as there are enough.
-    pub(super) fn sample(&self, round: usize, count: usize) -> impl Iterator<Item = usize> {
+    fn sample(&self, round: usize, count: usize) -> impl Iterator<Item = usize> {
         spread(self.files).cycle().skip(round * count % self.files).take(count.min(self.files))
     }
 
@@ -187,46 +151,6 @@ fn spread(count: usize) -> impl Iterator<Item = usize> + Clone {
 
 fn gcd(one: usize, other: usize) -> usize {
     if other == 0 { one } else { gcd(other, one % other) }
-}
-
-/// Measures every operation on `sample` files, `rounds` times.
-pub(super) fn measure(
-    testbed: &Testbed,
-    population: &Population,
-    sample: usize,
-    rounds: usize,
-    fill_seconds: f64,
-) -> Result<Size> {
-    let files = population.files();
-    let mut rates: BTreeMap<Op, Vec<f64>> = BTreeMap::new();
-    for round in 0..rounds {
-        for op in Op::ALL {
-            let rate = rate(testbed, population, op, population.sample(round, sample));
-            let rate = rate.with_context(|| format!("{} with {files} files", op.name()))?;
-            eprintln!("{files} files, round {}: {} {rate:.0}/s", round + 1, op.name());
-            rates.entry(op).or_default().push(rate);
-        }
-    }
-    let summary = |rates: Vec<f64>| Summary::of(&rates).expect("rounds are at least one");
-    let rates = rates.into_iter().map(|(op, rates)| (op, summary(rates))).collect();
-    Ok(Size { files, fill_seconds, rates, memory: testbed.memory()? })
-}
-
-/// Performs an operation on `files`, and returns how many it did in a second.
-pub(super) fn rate(
-    testbed: &Testbed,
-    population: &Population,
-    op: Op,
-    files: impl Iterator<Item = usize>,
-) -> Result<f64> {
-    let of = |file| (population.path(testbed.point(), file), population.contents(file));
-    let work: Vec<_> = files.map(of).collect();
-    let start = Instant::now();
-    for (path, contents) in &work {
-        interrupt::check()?;
-        op.run(path, contents).with_context(|| path.display().to_string())?;
-    }
-    Ok(work.len() as f64 / start.elapsed().as_secs_f64())
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ mod encryption;
 mod mock;
 mod seed;
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use bftfs_config::input::parse_duration;
@@ -15,14 +15,15 @@ use clap::{Args, ValueEnum};
 use rustix::process::Signal;
 use serde::Serialize;
 
-use super::files::{self, DIRECTORY_FILES, Op, Population};
-use super::start;
+use super::files::{DIRECTORY_FILES, Op, Population};
 use super::testbed::{Plan, Testbed};
 use crate::figure::{self, Figure, compare_quantities, compare_steps, timed, up_to};
-use crate::{output, procstat};
+use crate::{interrupt, output, procstat};
 
 const NOTES: &str = "Peak bytes are resident memory. bench/README.md describes the rows.";
 const COSTS: [&str; 3] = ["wall seconds", "CPU seconds", "peak bytes"];
+/// Time limit for a replica to end, including its last writes.
+const STOP_TIMEOUT: Duration = Duration::from_secs(600);
 const FILES_MAX: u64 = 1_000_000_000;
 const MEBIBYTES_MAX: u64 = 1 << 24;
 
@@ -126,8 +127,7 @@ fn many_files(options: &Options, figures: &mut Vec<Figure>) -> Result<()> {
     let steps = ["start", "first lookups", "warm lookups"];
     figures.extend(compare_quantities(steps, COSTS, &cases(&trees), runs, |_, case| {
         let (testbed, population) = &trees[case];
-        start::end(testbed, Signal::TERM)?;
-        let started = [start::start(testbed)?, procstat::cpu_time(&testbed.pids())?.as_secs_f64()];
+        let started = [restart(testbed)?, procstat::cpu_time(&testbed.pids())?.as_secs_f64()];
         let client = testbed.client()?;
         let lookups = || timed(&testbed.pids(), || population.look_up(&client, sample));
         let costs = |[wall, cpu]: [f64; 2]| peak(testbed.pid()?).map(|peak| [wall, cpu, peak]);
@@ -139,12 +139,27 @@ fn many_files(options: &Options, figures: &mut Vec<Figure>) -> Result<()> {
     figures.extend(compare_steps(Op::ALL.map(Op::name), &cases(&trees), runs, |run, case| {
         let (testbed, population) = &trees[case];
         // The lookups have warmed the first sample.
-        let calls = |op| files::rate(testbed, population, op, population.sample(1 + run, sample));
-        Op::ALL.into_iter().map(|op| timed(&testbed.pids(), || calls(op).map(drop))).collect()
+        let calls = |op| population.call(op, testbed.point(), 1 + run, sample);
+        Op::ALL.into_iter().map(|op| timed(&testbed.pids(), || calls(op))).collect()
     })?);
     let memory = |_, case: usize| Ok(vec![[peak(trees[case].0.pid()?)?]]);
     figures.extend(compare_quantities(["all calls"], ["peak bytes"], &cases(&trees), 1, memory)?);
     Ok(())
+}
+
+/// Stops the replica cleanly and starts it. Returns the seconds from the start to its first answer.
+fn restart(testbed: &Testbed) -> Result<f64> {
+    let (process, stop) = (testbed.process()?, Instant::now());
+    process.signal(Signal::TERM)?;
+    while !process.ended_within(Duration::from_millis(100)) {
+        interrupt::check()?;
+        ensure!(stop.elapsed() < STOP_TIMEOUT, "the replica does not end within {STOP_TIMEOUT:?}");
+    }
+    let start = Instant::now();
+    testbed.start()?;
+    let client = testbed.client()?;
+    client.null()?;
+    Ok(start.elapsed().as_secs_f64())
 }
 
 fn peak(pid: u32) -> Result<f64> {

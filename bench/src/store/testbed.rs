@@ -1,6 +1,5 @@
 //! A cluster of one or more replicas, one of which is measured, and a mount.
 
-use std::fmt;
 use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -10,14 +9,11 @@ use bftfs_dev::{
     Counters, Daemon, DevCluster, Durability, MountGuard, MountMode, MountRequest, UpOptions,
 };
 use bftfs_proto::config::CHECKPOINT_INTERVAL_SEQS;
-use serde::Serialize;
 
 use super::client::Client;
-use crate::bytes::Bytes;
 use crate::free_space::FreeSpace;
 use crate::interrupt;
 use crate::procstat;
-use crate::stats::Summary;
 
 /// The measured replica: the primary of the first view.
 const ID: u32 = 0;
@@ -50,54 +46,6 @@ pub(crate) struct Testbed {
     cluster: DevCluster,
     options: MountRequest,
     space: FreeSpace,
-}
-
-/// Numbers of written bytes.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Written {
-    /// By the replica's system calls.
-    replica: u64,
-    /// By the disk, for all processes; `None` if unknown.
-    disk: Option<u64>,
-}
-
-/// Bytes written during a measurement, over all rounds.
-#[derive(Clone, Copy, Debug, Serialize)]
-pub(super) struct WrittenBytes {
-    pub(super) replica: Summary,
-    pub(super) disk: Option<Summary>,
-}
-
-impl Written {
-    /// Returns what was written since `before`.
-    pub(super) fn since(self, before: Self) -> Self {
-        let disk = self.disk.zip(before.disk).map(|(after, before)| after.saturating_sub(before));
-        Self { replica: self.replica.saturating_sub(before.replica), disk }
-    }
-
-    /// Summarizes the rounds, of which there must be at least one.
-    pub(super) fn summary(rounds: &[Self]) -> Result<WrittenBytes> {
-        let replica: Vec<_> = rounds.iter().map(|round| round.replica as f64).collect();
-        let disk: Option<Vec<_>> = rounds.iter().map(|round| Some(round.disk? as f64)).collect();
-        let replica = Summary::of(&replica).context("there were no rounds")?;
-        Ok(WrittenBytes { replica, disk: disk.and_then(|disk| Summary::of(&disk)) })
-    }
-}
-
-impl fmt::Display for Written {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} written by the replica", Bytes(self.replica))?;
-        self.disk.map_or(Ok(()), |disk| write!(f, ", {} by the disk", Bytes(disk)))
-    }
-}
-
-/// Resident memory of the replica.
-#[derive(Clone, Copy, Debug, Serialize)]
-pub(crate) struct Memory {
-    /// Current value.
-    pub(crate) resident: Bytes,
-    /// Maximum since the process started.
-    pub(crate) peak: Bytes,
 }
 
 impl Testbed {
@@ -170,12 +118,6 @@ impl Testbed {
         self.cluster.mount(&MountRequest { programs, extra, ..request })
     }
 
-    /// Returns the ordered operations of the mount so far.
-    pub(crate) fn ordered(&self) -> Result<f64> {
-        let counters = self.mount.as_ref().context("it is not mounted")?.counters()?;
-        counters.other["operations"]["ordered"].as_f64().context("the mount counts no operations")
-    }
-
     pub(super) fn process(&self) -> Result<Daemon> {
         self.cluster.replica(ID)
     }
@@ -200,20 +142,6 @@ impl Testbed {
             ensure!(Instant::now() < deadline, "the replica does not answer");
             thread::sleep(STATUS_POLL);
         }
-    }
-
-    pub(crate) fn memory(&self) -> Result<Memory> {
-        let pid = self.pid()?;
-        let (resident, peak) = procstat::memory(pid)?;
-        Ok(Memory { resident: Bytes(resident), peak: Bytes(peak) })
-    }
-
-    /// Returns the bytes written since the replica and the machine started, after writing back all
-    /// dirty pages.
-    pub(super) fn written(&self) -> Result<Written> {
-        rustix::fs::sync();
-        let replica = procstat::written(self.pid()?)?;
-        Ok(Written { replica, disk: procstat::disk_written(self.cluster.dir()) })
     }
 
     /// Returns the processes of all replicas and of the mount.
