@@ -51,17 +51,6 @@ impl Figure {
         Self { what: what.into(), cases: cases.into(), quantity, value, base, ratio }
     }
 
-    /// Numbers that were measured once in a file system that never had a snapshot, and in its twin.
-    pub(crate) fn of_twins<const N: usize>(
-        what: &str,
-        quantities: [&'static str; N],
-        twins: [[f64; N]; 2],
-    ) -> [Self; N] {
-        std::array::from_fn(|at| {
-            Self::new(what, "snapshot / never one", quantities[at], &[twins.map(|twin| twin[at])])
-        })
-    }
-
     fn cells(&self) -> [String; 7] {
         let [value, base] = [self.value, self.base].map(|number| {
             if self.quantity.ends_with("bytes") {

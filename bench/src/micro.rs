@@ -29,7 +29,7 @@ use report::{Case, Points, Report};
 const STEPS_MIN: usize = 5;
 
 /// The ordinary requests that a session has in flight. It keeps its last slot for urgent ones.
-pub(crate) const IN_FLIGHT_MAX: u16 = bftfs_proto::config::SESSION_SLOTS - 1;
+const IN_FLIGHT_MAX: u16 = bftfs_proto::config::SESSION_SLOTS - 1;
 
 /// Options of `bftfs-bench micro`.
 #[derive(Debug, Args)]

@@ -60,12 +60,10 @@ pub(crate) struct Options {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
 enum Part {
-    /// Taking a snapshot, and what the last one leaves, in the file service alone
+    /// Taking a snapshot, in the file service alone
     Service,
     /// Writes with fsync
     Fsync,
-    /// Ordered writes, 63 in flight
-    Ordered,
     /// The Andrew benchmark
     Andrew,
     /// tar from the oldest snapshot

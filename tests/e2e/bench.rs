@@ -139,14 +139,9 @@ mod long {
         let arguments: Vec<_> = sizes.split(' ').chain([&*old]).collect();
         let (report, text) = with_tiny_tree("snapshots", &arguments)?;
         let figures = report["figures"].as_array().context("figures")?;
-        assert_eq!(figures.len(), 30, "{text}");
-        for figure in figures {
-            let value = figure["value"].as_f64().context("a value")?;
-            match figure["quantity"].as_str().context("a quantity")? {
-                "used bytes" | "state memory bytes" => assert_eq!(figure["base"], value, "{text}"),
-                _ => assert!(figure["ratio"]["median"].as_f64() > Some(0.0), "{text}"),
-            }
-        }
+        // Two cases beside the old one in three steps, then tar and the service: two times of each.
+        assert_eq!(figures.len(), (2 * 3 + 2) * 2, "{text}");
+        assert!(figures.iter().all(|it| it["ratio"]["median"].as_f64() > Some(0.0)), "{text}");
         Ok(())
     }
 

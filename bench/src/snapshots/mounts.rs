@@ -6,7 +6,6 @@ use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
@@ -17,7 +16,7 @@ use bftfs_fs::history::{HistoryChange, MANUAL_MAX};
 use super::{KEEP_SECS, Options, Part, take};
 use crate::andrew::{self, Phase};
 use crate::clusters::REPLICAS;
-use crate::figure::{Figure, compare, compare_quantities, timed};
+use crate::figure::{Figure, compare, timed};
 use crate::fill::Noise;
 use crate::interrupt;
 use crate::store::testbed::Testbed;
@@ -27,18 +26,13 @@ const LOG: &str = "logs/log";
 const DIRECTORY_FILES: usize = 50;
 const FILE_BYTES: usize = 8 << 10;
 const WRITE_BYTES: usize = 4 << 10;
-const IN_FLIGHT: usize = crate::micro::IN_FLIGHT_MAX as usize;
-const WRITES_EACH: usize = 100;
 /// The interval of schedules, of which only the first snapshot is wanted.
 const EVERY_SECS: u64 = 3650 * 24 * 3600;
 /// Time in which replicas take the snapshots that are due.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 pub(super) fn measure(options: &Options, figures: &mut Vec<Figure>) -> Result<()> {
-    if ![Part::Fsync, Part::Ordered, Part::Andrew, Part::Tar]
-        .into_iter()
-        .any(|part| options.has(part))
-    {
+    if ![Part::Fsync, Part::Andrew, Part::Tar].into_iter().any(|part| options.has(part)) {
         return Ok(());
     }
     let sources = andrew::choose_tree(options.tree.as_deref())?;
@@ -64,17 +58,6 @@ pub(super) fn measure(options: &Options, figures: &mut Vec<Figure>) -> Result<()
                 sync(&root)
             })
         })?);
-    }
-    if options.has(Part::Ordered) {
-        let what = format!("{IN_FLIGHT} threads × {WRITES_EACH} writes");
-        let quantities = ["wall seconds", "CPU seconds", "ordered operations"];
-        figures.extend(compare_quantities(
-            [&what],
-            quantities,
-            &cases,
-            options.runs,
-            |run, case| Ok(vec![ordered_writes(&testbeds[case], run)?]),
-        )?);
     }
     if options.has(Part::Tar) {
         let testbed = testbeds.last_mut().expect("the one with snapshots");
@@ -156,21 +139,6 @@ fn writes(
             Ok(())
         })
     })
-}
-
-/// Each thread writes to a file of its own in the top directory, which is not delegated.
-fn ordered_writes(testbed: &Testbed, run: usize) -> Result<[f64; 3]> {
-    let create = |number| File::create(testbed.point().join(format!("ordered-{run}-{number}")));
-    let files = (0..IN_FLIGHT).map(create).collect::<io::Result<Vec<_>>>()?;
-    let write = |mut file: &File| (0..WRITES_EACH).try_for_each(|_| file.write_all(&[b'x'; 100]));
-    let before = testbed.ordered()?;
-    let [wall, cpu] = timed(&testbed.pids(), || {
-        thread::scope(|scope| {
-            let threads = Vec::from_iter(files.iter().map(|file| scope.spawn(move || write(file))));
-            Ok(threads.into_iter().try_for_each(|it| it.join().expect("it does not panic"))?)
-        })
-    })?;
-    Ok([wall, cpu, testbed.ordered()? - before])
 }
 
 /// Archives the tree into a pipe: for `/dev/null`, tar(1) would read no contents.

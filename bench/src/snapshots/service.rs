@@ -1,11 +1,9 @@
-//! The file service in this process. It makes a million files in seconds, and its clock can be
-//! repeated, so two states can be compared to the byte.
+//! The file service in this process, where it makes a million files in seconds.
 
 use anyhow::{Result, anyhow, bail};
-use bftfs_fs::history::{MANUAL_MAX, history};
+use bftfs_fs::history::history;
 use bftfs_fs::{
-    Call, Credentials, FileSystem, FileType, Ino, LEVEL, Operation, ROOT, Response,
-    agreed_capacity, decode_outcome,
+    Call, Credentials, FileSystem, FileType, Ino, LEVEL, Operation, ROOT, Response, decode_outcome,
 };
 use bftfs_proto::Tree;
 use bftfs_proto::service::{Context, Service as _};
@@ -16,8 +14,6 @@ use crate::figure::{Figure, compare, timed};
 use crate::interrupt;
 
 const ADMIN: ClientId = ClientId(1);
-/// The keys of the administrators' log begin with this byte. The released format fixes it.
-const LOG_TABLE: u8 = 25;
 const DIRECTORY_FILES: usize = 1000;
 
 pub(super) fn measure(options: &Options, figures: &mut Vec<Figure>) -> Result<()> {
@@ -33,42 +29,13 @@ pub(super) fn measure(options: &Options, figures: &mut Vec<Figure>) -> Result<()
         state.tree.seal();
         timed(&[std::process::id()], || state.order(take(run)).map(drop))
     })?);
-    let twins = [rest(options, false)?, rest(options, true)?];
-    let quantities = ["used bytes", "state memory bytes"];
-    figures.extend(Figure::of_twins("after the last, in process", quantities, twins));
     Ok(())
-}
-
-/// Changes all files and removes half of them, perhaps between snapshots. Returns the bytes of the
-/// quota and of memory that are in use when those are gone, apart from the log that records them.
-fn rest(options: &Options, has_snapshots: bool) -> Result<[f64; 2]> {
-    let (mut state, steps) = (State::with_files(options.files)?, options.snapshots.min(MANUAL_MAX));
-    for step in 0..steps {
-        state.order(if has_snapshots { take(step) } else { Operation::Null })?;
-        for number in 0..options.files {
-            let ((parent, ino), name) = (state.files[number], number.to_string().into());
-            state.order(if step + 1 == steps && number % 2 == 0 {
-                Operation::Unlink { parent, name, keep: false }
-            } else {
-                Operation::Write { ino, offset: 0, append: true, data: name }
-            })?;
-        }
-    }
-    state.remove_snapshots()?;
-    let log: Vec<_> = state.tree.prefix(&[LOG_TABLE]).map(|(key, _)| key.to_vec()).collect();
-    for key in log {
-        state.tree.remove(&key);
-    }
-    let capacity = agreed_capacity(&state.tree);
-    Ok([capacity.used_bytes, capacity.used_memory_bytes].map(|bytes| bytes as f64))
 }
 
 struct State {
     service: FileSystem,
     tree: Tree,
     time: Wall,
-    /// The directory and the inode of each file. Its name is its index.
-    files: Vec<(Ino, Ino)>,
 }
 
 impl State {
@@ -77,7 +44,7 @@ impl State {
         service.administrators.push(ADMIN);
         service.genesis(&mut tree);
         service.begin_at_level(&mut tree, LEVEL);
-        let mut state = Self { service, tree, time: Wall(0), files: Vec::new() };
+        let mut state = Self { service, tree, time: Wall(0) };
         let mut parent = ROOT;
         for number in 0..count {
             let (name, kind, mode) = (|| number.to_string().into(), FileType::Regular, 0o755);
@@ -85,8 +52,7 @@ impl State {
                 state.tree.seal();
                 parent = state.make(Operation::Mkdir { parent: ROOT, name: name(), mode })?;
             }
-            let ino = state.make(Operation::Mknod { parent, name: name(), kind, mode, rdev: 0 })?;
-            state.files.push((parent, ino));
+            state.make(Operation::Mknod { parent, name: name(), kind, mode, rdev: 0 })?;
         }
         Ok(state)
     }
