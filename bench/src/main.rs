@@ -47,8 +47,6 @@ mod snapshots;
 #[cfg(feature = "full")]
 mod store;
 mod target;
-#[cfg(feature = "full")]
-mod workloads;
 
 static VERSION: LazyLock<String> = LazyLock::new(|| {
     let lacks = if cfg!(feature = "full") { "" } else { ", reduced: only the Andrew benchmark" };

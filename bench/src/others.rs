@@ -1,10 +1,11 @@
 //! The commands that the Andrew benchmark does not need.
 
 use anyhow::Result;
-use bftfs_suites::{faults, fsx, pjdfstest};
+use bftfs_suites::{faults, fsx, pjdfstest, workloads};
 use clap::Subcommand;
 
-use crate::{far, growth, micro, programs, snapshots, store, workloads};
+use crate::andrew::Tree;
+use crate::{far, growth, micro, programs, snapshots, store};
 
 /// Exit code for a suite that cannot run on this machine, as in Automake.
 pub(crate) const EXIT_SKIPPED: u8 = 77;
@@ -34,7 +35,7 @@ pub(crate) enum Other {
     /// fsx on mounts: random operations on a file whose every byte is known
     Fsx(fsx::FsxOptions),
     /// Real workloads on a mount and in a local directory: git, databases, compilers and more
-    Workloads(workloads::Options),
+    Workloads(workloads::WorkloadsOptions),
 }
 
 pub(crate) fn run(command: Other) -> Result<()> {
@@ -50,6 +51,6 @@ pub(crate) fn run(command: Other) -> Result<()> {
         Other::Snapshots(options) => snapshots::run(&options),
         Other::Pjdfstest(options) => pjdfstest::run_both(&options),
         Other::Fsx(options) => fsx::exercise(&options),
-        Other::Workloads(options) => workloads::run(&options),
+        Other::Workloads(options) => workloads::run(&options, |dir| Tree::lua().write(dir)),
     }
 }

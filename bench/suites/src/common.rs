@@ -1,11 +1,10 @@
 //! What the suites have in common: a cluster with mounts, and the error of a missing tool.
 
 use std::fmt;
-use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 use bftfs_dev::harness::output::RunPaths;
-use bftfs_dev::{DevCluster, MountGuard, MountMode, UpOptions};
+use bftfs_dev::{DevCluster, MountGuard, MountMode};
 
 /// A missing requirement that cannot be installed, so that a suite cannot run at all.
 #[derive(Debug)]
@@ -23,21 +22,13 @@ impl std::error::Error for Unavailable {}
 #[derive(Debug)]
 pub(crate) struct Testbed {
     pub(crate) cluster: DevCluster,
-    programs: Option<PathBuf>,
 }
 
 impl Testbed {
     /// Starts a cluster, after checking that the report can be written.
     pub(crate) fn start(paths: &RunPaths) -> Result<Self> {
-        Self::with_programs(paths, None)
-    }
-
-    /// The same with the replicas and mounts of a folder.
-    pub(crate) fn with_programs(paths: &RunPaths, folder: Option<&Path>) -> Result<Self> {
         paths.check()?;
-        let programs = folder.map(Path::to_owned);
-        let choose = |defaults| UpOptions { programs: programs.clone(), ..defaults };
-        Ok(Self { cluster: DevCluster::temporary(&paths.dir, choose)?, programs })
+        Ok(Self { cluster: DevCluster::temporary(&paths.dir, |defaults| defaults)? })
     }
 
     /// Mounts the cluster on a new directory with the options of a local disk: for all users, with
@@ -66,7 +57,6 @@ impl Testbed {
         let mut options = self.cluster.mount_request(name, mode)?;
         let all = ["-o", "allow_other,suid,dev"].iter().chain(arguments);
         options.extra = all.map(|&word| word.to_owned()).collect();
-        options.programs.clone_from(&self.programs);
         self.cluster.mount(&options)
     }
 }

@@ -39,14 +39,10 @@ pub struct WorkloadsOptions {
     skip: Vec<&'static Workload>,
     /// Run the full amount of work instead of a few minutes in total
     #[arg(long)]
-    pub full: bool,
-    /// The amount of work in the workload's own unit, such as files of many-files or rows of hdf5
-    #[arg(long, value_name = "N", requires = "only")]
-    #[arg(value_parser = clap::value_parser!(u32).range(1..))]
-    pub size: Option<u32>,
+    full: bool,
     /// Interleaved runs of each workload; medians are reported
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=1000))]
-    pub runs: u16,
+    runs: u16,
     /// How the mounts execute reads
     #[arg(long, value_enum, default_value_t)]
     mode: MountMode,
@@ -56,23 +52,11 @@ pub struct WorkloadsOptions {
     /// Print the available workloads
     #[arg(long)]
     list: bool,
-    /// Where the data and the report go.
     #[command(flatten)]
-    pub paths: RunPaths,
+    paths: RunPaths,
 }
 
 impl WorkloadsOptions {
-    /// Whether a list is asked for, and no work.
-    #[must_use]
-    pub fn only_lists(&self) -> bool {
-        self.list || self.list_packages
-    }
-
-    /// The names of the chosen workloads.
-    pub fn names(&self) -> impl Iterator<Item = &'static str> {
-        self.chosen().into_iter().map(|workload| workload.name)
-    }
-
     fn chosen(&self) -> Vec<&'static Workload> {
         let mut chosen =
             if self.only.is_empty() { ALL.iter().collect() } else { self.only.clone() };
@@ -97,12 +81,11 @@ pub fn run(options: &WorkloadsOptions, write_lua: fn(&Path) -> Result<()>) -> Re
         catalog::packages(&chosen).iter().for_each(say);
         return Ok(());
     }
-    let workspace = Workspace::new(options, None, write_lua)?;
+    let workspace = Workspace::new(options, write_lua)?;
     let mut settings = machine::describe();
     settings.extend([
         ("mode", json!(options.mode.name())),
         ("full", json!(options.full)),
-        ("size", json!(options.size)),
         ("runs", json!(options.runs)),
         ("local", json!(local_disk::file_system(&workspace.local))),
     ]);
@@ -125,7 +108,7 @@ pub fn run(options: &WorkloadsOptions, write_lua: fn(&Path) -> Result<()>) -> Re
 
 /// The directories for the workloads: a local one, and one of a cluster with two mounts.
 #[derive(Debug)]
-pub struct Workspace {
+struct Workspace {
     mounts: [MountGuard; 2],
     local: PathBuf,
     shell: Shell,
@@ -133,19 +116,12 @@ pub struct Workspace {
 }
 
 impl Workspace {
-    /// Starts a cluster, with the `programs` of a folder if given, and mounts it.
-    ///
-    /// # Errors
-    /// If one of these steps fails.
-    pub fn new(
-        options: &WorkloadsOptions,
-        programs: Option<&Path>,
-        write_lua: fn(&Path) -> Result<()>,
-    ) -> Result<Self> {
-        let testbed = Testbed::with_programs(&options.paths, programs)?;
+    /// Starts a cluster and mounts it.
+    fn new(options: &WorkloadsOptions, write_lua: fn(&Path) -> Result<()>) -> Result<Self> {
+        let testbed = Testbed::start(&options.paths)?;
         let input = testbed.cluster.directory("input")?;
         write_lua(&input.join("lua"))?;
-        let shell = Shell::new(&input, &testbed.cluster.directory("logs")?, options)?;
+        let shell = Shell::new(&input, &testbed.cluster.directory("logs")?, options.full)?;
         let mounts =
             [testbed.mount("mnt", options.mode)?, testbed.mount("mnt-other", options.mode)?];
         for mount in &mounts {
@@ -153,39 +129,6 @@ impl Workspace {
         }
         let local = testbed.cluster.directory("local")?;
         Ok(Self { mounts, local, shell, testbed })
-    }
-
-    /// Prepares a workload. Returns a function that runs it on the mounts, and syncs.
-    ///
-    /// # Errors
-    /// If the workload is unknown, lacks a program, or cannot be prepared.
-    pub fn job(&self, name: &str) -> Result<impl Fn() -> Result<()>> {
-        let workload = catalog::find(name).map_err(anyhow::Error::msg)?;
-        let missing = workload.missing(&self.shell);
-        ensure!(missing.is_empty(), "{name} needs {}", missing.join(", "));
-        if let Some(failure) = self.shell.prepare(workload)? {
-            bail!("{name}: the preparation failed: {failure}");
-        }
-        let points = self.mounts.each_ref().map(MountGuard::point);
-        Ok(move || match self.work_in(workload, points)?.failure {
-            Some(failure) => bail!("{failure}"),
-            None => Ok(fs::File::open(points[0])?.sync_all()?),
-        })
-    }
-
-    /// The processes of replicas and mounts.
-    #[must_use]
-    pub fn pids(&self) -> Vec<u32> {
-        let mounts = self.mounts.iter().filter_map(|mount| mount.process().pid());
-        mounts.chain(self.testbed.cluster.pids()).collect()
-    }
-
-    /// What both mounts have received so far.
-    ///
-    /// # Errors
-    /// If one does not answer.
-    pub fn received_bytes(&self) -> Result<u64> {
-        self.mounts.iter().map(|mount| Ok(mount.counters()?.bytes_received)).sum()
     }
 
     /// Runs one workload in both directories in turn, `runs` times or until it fails.

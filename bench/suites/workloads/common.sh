@@ -6,8 +6,8 @@
 set -euo pipefail
 umask 022
 
-# size LITTLE ALL: the amount of work of a short and of a full run, unless --size gives one.
-size() { if [[ -n $FULL ]]; then echo "${AMOUNT:-$2}"; else echo "${AMOUNT:-$1}"; fi; }
+# size LITTLE ALL: the amount of work of a short and of a full run.
+size() { if [[ -n $FULL ]]; then echo "$2"; else echo "$1"; fi; }
 
 # old FILE...: sets a fixed time in the past. Only such times are compared.
 old() { find "$@" -exec touch --no-dereference --date=2001-02-03T04:05:06.123456789 {} +; }

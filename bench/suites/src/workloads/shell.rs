@@ -10,7 +10,7 @@ use std::time::Duration;
 use anyhow::Result;
 
 use super::catalog::Workload;
-use super::{PREPARE_LIMIT, WorkloadsOptions, contents};
+use super::{PREPARE_LIMIT, contents};
 use crate::limited::run;
 
 /// Prelude of every script.
@@ -41,18 +41,16 @@ pub(super) struct Shell {
     logs: PathBuf,
     path: OsString,
     full: bool,
-    size: Option<u32>,
 }
 
 impl Shell {
     /// Scripts find their input in `input`. Their output goes to `logs`.
-    pub(super) fn new(input: &Path, logs: &Path, options: &WorkloadsOptions) -> Result<Self> {
-        let WorkloadsOptions { full, size, .. } = *options;
+    pub(super) fn new(input: &Path, logs: &Path, full: bool) -> Result<Self> {
         let mut folders: Vec<PathBuf> =
             env::split_paths(&env::var_os("PATH").unwrap_or_default()).collect();
         folders.extend(postgres_folders());
         let path = env::join_paths(folders)?;
-        Ok(Self { input: input.to_owned(), logs: logs.to_owned(), path, full, size })
+        Ok(Self { input: input.to_owned(), logs: logs.to_owned(), path, full })
     }
 
     /// Returns whether a program is available.
@@ -93,7 +91,6 @@ impl Shell {
         bash.arg("-c").arg(format!("{COMMON}\n{}\n{what}\n", workload.script)).current_dir(dir);
         bash.env("IN", &self.input).env("PATH", &self.path);
         bash.env("FULL", if self.full { "1" } else { "" });
-        bash.env("AMOUNT", self.size.map(|size| size.to_string()).unwrap_or_default());
         // Remove the user's settings, so that the work is the same on every machine.
         for name in ["CARGO_TARGET_DIR", "RUSTFLAGS", "MAKEFLAGS", "MFLAGS", "CARGO_BUILD_TARGET"] {
             bash.env_remove(name);
