@@ -72,7 +72,7 @@ impl Row {
 
 /// Returns a table with a line for each step and column.
 pub(super) fn table(plan: &Plan, rows: &[Row], round_trip: Duration) -> Table {
-    let peers = || plan.columns.iter().copied().filter(|column| !column.is_bftfs());
+    let peers = || plan.columns.iter().copied().filter(|column| *column != Column::Bftfs);
     let titles = [plan.name, "column", "seconds", "round trips", "operations"].map(str::to_owned);
     let ratios = peers().map(|peer| format!("× {}", peer.name()));
     let mut table = output::table(titles.into_iter().chain(ratios));
@@ -81,7 +81,8 @@ pub(super) fn table(plan: &Plan, rows: &[Row], round_trip: Duration) -> Table {
             let names = [if at == 0 { row.step } else { "" }, column.name()].map(str::to_owned);
             let trips = row.time(column, round_trip.as_secs_f64(), 0);
             let own = [row.time(column, 1.0, 3), trips, row.operations(column)];
-            let ratios = peers().map(|peer| row.ratio(column, peer).filter(|_| column.is_bftfs()));
+            let ratios =
+                peers().map(|peer| row.ratio(column, peer).filter(|_| column == Column::Bftfs));
             let cells = own.into_iter().chain(ratios).map(|it| it.unwrap_or_else(|| NONE.into()));
             table.add_row(names.into_iter().chain(cells));
         }

@@ -46,7 +46,7 @@ pub(super) fn measure(
         let turn = Turn { plan, column, shell, limit: options.limit, progress: &progress, label };
         let samples = match column {
             Column::Tcp => turn.transfers(site, &source.join(LARGE_FILE)),
-            Column::Bftfs | Column::Restricted | Column::Sshfs => turn.scripts(site),
+            Column::Bftfs | Column::Sshfs => turn.scripts(site),
         };
         for (row, sample) in rows.iter_mut().zip(samples.context(turn.label)?) {
             row.samples.entry(column.name()).or_default().push(sample);

@@ -4,8 +4,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail, ensure};
-use bftfs_dev::testbed::{HostReport, Isolation, Link, REPLICA_HOSTS, Testbed, in_network};
+use anyhow::{Context as _, Result, bail};
+use bftfs_dev::testbed::{HostReport, Isolation, Link, REPLICA_HOSTS, Testbed};
 use bftfs_dev::{DevCluster, MountGuard, MountMode, MountRequest, UpOptions};
 
 use crate::clusters::TESTBED_PORT;
@@ -14,16 +14,12 @@ use crate::target::Backing as _;
 
 /// The host on which a [`DevCluster`] has its mounts.
 pub(super) const MOUNTS_HOST: &str = "alice";
-/// The users of [`Column::Restricted`]. The benchmark runs as root.
-const UIDS: &str = "0,1000";
 
 /// What is measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Column {
     /// The default mount.
     Bftfs,
-    /// The same, of a client that may act only as some users.
-    Restricted,
     Sshfs,
     /// No file system: the same bytes over TCP.
     Tcp,
@@ -34,14 +30,9 @@ impl Column {
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Bftfs => "bftfs",
-            Self::Restricted => "bftfs-uids",
             Self::Sshfs => "sshfs",
             Self::Tcp => "tcp",
         }
-    }
-
-    pub(super) fn is_bftfs(self) -> bool {
-        matches!(self, Self::Bftfs | Self::Restricted)
     }
 }
 
@@ -78,12 +69,11 @@ impl Site {
         let servers = servers.collect::<Result<Vec<_>>>()?;
         let client = testbed.host(MOUNTS_HOST)?;
         let options = UpOptions {
-            clients: [Column::Bftfs, Column::Restricted].map(|it| it.name().to_owned()).into(),
+            clients: vec![Column::Bftfs.name().to_owned()],
             port: TESTBED_PORT,
             ..UpOptions::new(&dir.join("cluster"))
         };
         let cluster = DevCluster::up_on(&options, &testbed)?;
-        restrict(&cluster, &client)?;
         let (point, parent) = (dir.join("mnt"), dir.join("sshfs"));
         let exported = parent.join("data");
         fs::create_dir(&point)?;
@@ -98,7 +88,7 @@ impl Site {
     pub(super) fn remount(&mut self, column: Column) -> Result<PathBuf> {
         self.unmount()?;
         match column {
-            Column::Bftfs | Column::Restricted => {
+            Column::Bftfs => {
                 let client = Some(column.name().to_owned());
                 let request = MountRequest::new(&self.point, MountMode::default());
                 self.mount = Some(self.cluster.mount(&MountRequest { client, ..request })?);
@@ -146,14 +136,4 @@ impl Site {
     pub(super) fn set_loss(&self, permille: u16) -> Result<()> {
         self.testbed.set_loss(MOUNTS_HOST, permille)
     }
-}
-
-/// Gives [`Column::Restricted`] its access rule, from `host`.
-fn restrict(cluster: &DevCluster, host: &HostReport) -> Result<()> {
-    let mut admin = cluster.admin_as("admin")?;
-    admin.args(["set", Column::Restricted.name(), "--uids", UIDS]);
-    let output = in_network(Some(host.pid), admin).output().context("cannot run bftfs-node")?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "cannot set an access rule: {}", said.trim());
-    Ok(())
 }

@@ -60,12 +60,10 @@ impl Step {
     }
 }
 
-const READ_TREE: &str = r#"diff -r "$SOURCE/tree" $NEW"#;
-
 /// A tree of small files.
 pub(super) const TREE: Plan = Plan {
     name: "tree",
-    columns: &[Column::Bftfs, Column::Restricted, Column::Sshfs],
+    columns: &[Column::Bftfs, Column::Sshfs],
     source: r#"
         for ((n = 0; n < FILES; n++)); do
             dir=tree/$((n / 10 % 5))/$((n / 10))
@@ -79,15 +77,12 @@ pub(super) const TREE: Plan = Plan {
     steps: &[
         Step::cold("copy in, fsync", r#"cp -r "$SOURCE/tree" $NEW; sync $NEW"#).needed(),
         Step::cold("ls -lR, cold", "test $(ls -lR $NEW | grep -c '^-.* 6000 ') = $FILES"),
-        Step::cold("read all, cold", READ_TREE),
-        Step::warm("read all, again", READ_TREE),
+        Step::cold("read all, cold", r#"diff -r "$SOURCE/tree" $NEW"#),
         Step::cold(
             "append to each, fsync",
             "for file in $(find $NEW -type f); do echo 'int more;' >>$file; done; sync $NEW",
         )
         .check(r#"diff -r "$SOURCE/appended" $NEW"#),
-        Step::cold("chmod -R, fsync", "chmod -R g+w $NEW; sync $NEW")
-            .check(r#"others=$(find $NEW ! -perm -g+w); test -z "$others""#),
         Step::cold("rm -r, fsync", "rm -r $NEW; sync .").check("test ! -e $NEW"),
     ],
 };
