@@ -50,15 +50,9 @@ pub(crate) struct Options {
     /// Source tree with a Makefile or with C files [default: the built-in Lua 5.4]
     #[arg(long, value_name = "DIR")]
     tree: Option<PathBuf>,
-    /// Copies of the tree per run; a list repeats all measurements for each number
-    #[arg(
-        long,
-        value_name = "N,N",
-        value_delimiter = ',',
-        default_values_t = [1],
-        value_parser = clap::value_parser!(u16).range(1..=1000)
-    )]
-    copies: Vec<u16>,
+    /// Copies of the tree per run
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=1000))]
+    copies: u16,
     /// Interleaved runs of every target; medians are reported [default: 5, on the testbed 1]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=1000))]
     runs: Option<u16>,
@@ -91,7 +85,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     for file in [&options.chosen.paths.json, &options.html].into_iter().flatten() {
         output::check_writable(file)?;
     }
-    let pinning = options.chosen.pin()?;
+    let pinning = machine::pinning();
     let caches = Caches::choose(options.cold);
     let link = options.links.link();
     let mut setup = columns::set_up_with(&options.chosen, link)?;
@@ -103,59 +97,41 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         eprintln!("a column without caches waits for these links in each call: that can take long");
     }
     let detail = if options.html.is_some() { Detail::Brief } else { Detail::Full };
-    let mut reports = Vec::new();
-    for copies in &options.copies {
-        let copies = usize::from(*copies);
-        let plan = Plan { disk: &options.chosen.paths.dir, runs, copies, caches };
-        let measured = run::run(&tree, &mut setup.targets, plan)?;
-        let mut settings = machine::describe();
-        settings.extend([
-            ("tree", json!(tree.name)),
-            ("tree_files", json!(tree.files.len())),
-            ("tree_bytes", json!(tree.bytes())),
-            ("copies", json!(plan.copies)),
-            ("runs", json!(plan.runs)),
-            ("caches", json!(plan.caches.describe())),
-            ("pinning", json!(pinning)),
-            ("network", json!(network)),
-            ("delay_seconds", json!(link.map(|link| link.delay.as_secs_f64()))),
-            ("bits_per_second", json!(link.and_then(|link| link.rate))),
-            ("targets", json!(setup.notes)),
-        ]);
-        let names = setup.targets.iter().map(|target| target.name.clone());
-        let complete = names.zip(measured.samples);
-        let (order, samples): (Vec<_>, Vec<_>) =
-            complete.filter(|(name, _)| !measured.failed.contains_key(name)).unzip();
-        let mut report = Report {
-            missing: setup.missing.clone().into_iter().chain(measured.failed).collect(),
-            guarantees: setup.guarantees.clone(),
-            ..Report::new(order, &samples, &setup.settings, measured.result, settings)
-        };
-        let busy = report.contention.is_some_and(|contention| contention.busy);
-        report.comparisons = comparison::all(&report.columns, machine::cpus(), busy);
-        say(terminal::render(&report, detail));
-        say(format_args!(
-            "Runs: {runs}; copies of the tree: {copies}; start of a phase: {}; {pinning}",
-            caches.describe()
-        ));
-        say(format_args!("Network of bftfs: {network}"));
-        reports.push(report);
-    }
+    let copies = usize::from(options.copies);
+    let plan = Plan { disk: &options.chosen.paths.dir, runs, copies, caches };
+    let measured = run::run(&tree, &mut setup.targets, plan)?;
+    let mut settings = machine::describe();
+    settings.extend([
+        ("tree", json!(tree.name)),
+        ("tree_files", json!(tree.files.len())),
+        ("tree_bytes", json!(tree.bytes())),
+        ("copies", json!(plan.copies)),
+        ("runs", json!(plan.runs)),
+        ("caches", json!(plan.caches.describe())),
+        ("pinning", json!(pinning)),
+        ("network", json!(network)),
+        ("delay_seconds", json!(link.map(|link| link.delay.as_secs_f64()))),
+        ("bits_per_second", json!(link.and_then(|link| link.rate))),
+        ("targets", json!(setup.notes)),
+    ]);
+    let names = setup.targets.iter().map(|target| target.name.clone());
+    let complete = names.zip(measured.samples);
+    let (order, samples): (Vec<_>, Vec<_>) =
+        complete.filter(|(name, _)| !measured.failed.contains_key(name)).unzip();
+    let mut report = Report {
+        missing: setup.missing.clone().into_iter().chain(measured.failed).collect(),
+        guarantees: setup.guarantees.clone(),
+        ..Report::new(order, &samples, &setup.settings, measured.result, settings)
+    };
+    let busy = report.contention.is_some_and(|contention| contention.busy);
+    report.comparisons = comparison::all(&report.columns, machine::cpus(), busy);
+    say(terminal::render(&report, detail));
+    say(format_args!(
+        "Runs: {runs}; copies of the tree: {copies}; start of a phase: {}; {pinning}",
+        caches.describe()
+    ));
+    say(format_args!("Network of bftfs: {network}"));
     drop(setup);
-    write(options, &reports)
-}
-
-/// Writes a single report as an object, several as a list in the order of `--copies`.
-fn write(options: &Options, reports: &[Report]) -> Result<()> {
-    if let Some(file) = &options.chosen.paths.json {
-        let text = match reports {
-            [report] => serde_json::to_string_pretty(report)?,
-            reports => serde_json::to_string_pretty(reports)?,
-        };
-        output::write(file, &(text + "\n"))?;
-    }
-    if let Some(file) = &options.html {
-        output::write(file, &html::render(reports)?)?;
-    }
-    Ok(())
+    options.chosen.paths.write(&report)?;
+    options.html.as_ref().map_or(Ok(()), |file| output::write(file, &html::render(&report)?))
 }

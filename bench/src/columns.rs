@@ -14,30 +14,26 @@ use tempfile::TempDir;
 use crate::clusters::{self, ClusterColumn, Clusters, REPLICAS};
 use crate::guarantees::{self, Guarantees, ObservedGuarantees};
 use crate::local_disk::{file_system, spread_subdirectories};
-use crate::passthrough::Caching;
 use crate::passthrough::child::PassthroughChild;
 use crate::peers::{Peer, Peers};
 use crate::setting::{Setting, Settings};
 use crate::target::{External, Target};
-use crate::{interrupt, machine, output};
+use crate::{interrupt, output};
 
 /// The columns of a benchmark that has no choice of its own.
 pub(crate) const USUAL: [&str; 3] = ["strict", "ro-lookup", "nr"];
 
-/// The targets to measure, where they keep their data, and the CPUs to use.
+/// The targets to measure, and where they keep their data.
 #[derive(Debug, Args)]
 pub(crate) struct Chosen {
     /// Measure a directory under this name; may be repeated
     #[arg(long = "target", value_name = "NAME=DIR", value_parser = pair)]
     targets: Vec<(String, String)>,
-    /// Processes that serve the target NAME, for its CPU time
-    #[arg(long = "pids", value_name = "NAME=PID,PID", value_parser = pair)]
-    pids: Vec<(String, String)>,
     /// Own columns: strict, relatime, ro-lookup, nr, nr-relatime, nr-ro-lookup, each also with the
     /// suffixes -nocache (-o cache=none, which strict and nr always have), -actimeo (caches like
     /// NFS, for 60 s), -async-write (-o async_write) and -replicated (no fsync before votes), in
-    /// this order; ext4, passthrough and passthrough-direct (bypasses the page cache). With +down
-    /// or +ROLE at the end, one backup is down or Byzantine
+    /// this order; ext4 and passthrough. With +down or +ROLE at the end, one backup is down or
+    /// Byzantine
     #[arg(
         long,
         value_name = "NAME,NAME",
@@ -46,8 +42,8 @@ pub(crate) struct Chosen {
         default_value_if("targets", clap::builder::ArgPredicate::IsPresent, None)
     )]
     columns: Vec<Column>,
-    /// Other file systems for comparison: ext4, passthrough, nfs-sync, nfs-async, gluster3,
-    /// gluster1, sshfs. Needs root; missing packages are installed with apt-get
+    /// Other file systems for comparison: ext4, passthrough, nfs-sync, gluster3, sshfs. Needs
+    /// root; missing packages are installed with apt-get
     #[arg(long, value_name = "NAME,NAME", value_delimiter = ',', value_parser = peer)]
     peers: Vec<Column>,
     /// Numbers of replicas of the replicated columns
@@ -61,21 +57,9 @@ pub(crate) struct Chosen {
     replicas: Vec<u32>,
     #[command(flatten)]
     pub paths: output::RunPaths,
-    /// Run everything on these CPUs, including servers
-    #[arg(long, value_name = "CPU,CPU", value_delimiter = ',')]
-    pin: Option<Vec<usize>>,
 }
 
 impl Chosen {
-    /// Pins this process as requested, before it starts others. Returns a description for the
-    /// report.
-    pub(crate) fn pin(&self) -> Result<String> {
-        if let Some(cpus) = &self.pin {
-            machine::pin(cpus)?;
-        }
-        Ok(machine::pinning(self.pin.as_deref()))
-    }
-
     /// Returns the peers, unless one of them has no servers.
     pub(crate) fn network_peers(&self) -> Option<Vec<Peer>> {
         self.peers.iter().map(Column::peer).collect()
@@ -105,7 +89,7 @@ fn pair(text: &str) -> Result<(String, String), String> {
 
 fn peer(name: &str) -> Result<Column, String> {
     match name.parse() {
-        Ok(column @ (Column::Ext4 | Column::Passthrough(_) | Column::Peer(_))) => Ok(column),
+        Ok(column @ (Column::Ext4 | Column::Passthrough | Column::Peer(_))) => Ok(column),
         _ => {
             let peers: Vec<_> = Peer::ALL.into_iter().map(Peer::name).collect();
             Err(format!("expected one of ext4, passthrough, {}", peers.join(", ")))
@@ -119,7 +103,7 @@ pub(crate) enum Column {
     /// A plain directory on the local disk.
     Ext4,
     /// The passthrough file system over such a directory.
-    Passthrough(Caching),
+    Passthrough,
     /// A mount of a development cluster.
     Cluster(ClusterColumn),
     /// Another file system.
@@ -130,21 +114,17 @@ impl Column {
     fn name(&self) -> String {
         match self {
             Self::Ext4 => "ext4".to_owned(),
-            Self::Passthrough(Caching::PageCache) => "passthrough".to_owned(),
-            Self::Passthrough(Caching::Direct) => "passthrough-direct".to_owned(),
+            Self::Passthrough => "passthrough".to_owned(),
             Self::Cluster(column) => column.name(),
-            Self::Peer(peer) => peer.name(),
+            Self::Peer(peer) => peer.name().to_owned(),
         }
     }
-}
 
-impl Column {
     fn guarantees(&self) -> Guarantees {
         let (memory, disk) = ("in memory", "on the disk");
         match self {
             Self::Ext4 => Guarantees::new(memory, disk, "nothing"),
-            Self::Passthrough(Caching::Direct) => Guarantees::new(memory, disk, "nothing"),
-            Self::Passthrough(Caching::PageCache) => {
+            Self::Passthrough => {
                 Guarantees::new(memory, disk, "contents until size or times change")
             }
             Self::Cluster(column) => column.guarantees(),
@@ -154,7 +134,7 @@ impl Column {
 
     fn setting(&self) -> Setting {
         match self {
-            Self::Ext4 | Self::Passthrough(_) => Setting::LOCAL,
+            Self::Ext4 | Self::Passthrough => Setting::LOCAL,
             Self::Cluster(column) => column.setting(),
             Self::Peer(_) => Setting::PEER,
         }
@@ -163,7 +143,7 @@ impl Column {
     fn peer(&self) -> Option<Peer> {
         match self {
             Self::Peer(peer) => Some(*peer),
-            Self::Ext4 | Self::Passthrough(_) | Self::Cluster(_) => None,
+            Self::Ext4 | Self::Passthrough | Self::Cluster(_) => None,
         }
     }
 }
@@ -174,8 +154,7 @@ impl FromStr for Column {
     fn from_str(name: &str) -> Result<Self, String> {
         match name {
             "ext4" => Ok(Self::Ext4),
-            "passthrough" => Ok(Self::Passthrough(Caching::PageCache)),
-            "passthrough-direct" => Ok(Self::Passthrough(Caching::Direct)),
+            "passthrough" => Ok(Self::Passthrough),
             _ => {
                 let peer = Peer::ALL.into_iter().find(|peer| peer.name() == name).map(Self::Peer);
                 peer.or_else(|| ClusterColumn::parse(name).map(Self::Cluster))
@@ -243,11 +222,11 @@ pub(crate) fn set_up_with(chosen: &Chosen, link: Option<Link>) -> Result<Setup> 
         }
     }
     for (name, path) in &chosen.targets {
-        let target = Target::external(name, Path::new(path), pids(chosen, name)?)?;
+        let target = Target::external(name, Path::new(path))?;
         notes.insert(name.clone(), json!(file_system(&target.dir)));
         targets.push(target);
     }
-    check_names(&targets, chosen)?;
+    check_names(&targets)?;
     let guarantees = match chosen.peers.is_empty() {
         true => BTreeMap::new(),
         false => guarantees::check(&targets, declared, dir.path())?,
@@ -270,7 +249,7 @@ fn start_testbed(columns: &[Column], dir: &Path, link: Link) -> Result<Testbed> 
                     column.replicas() <= REPLICA_HOSTS,
                     "the testbed has hosts for {REPLICA_HOSTS} replicas: leave {name} out"
                 ),
-                Column::Ext4 | Column::Passthrough(_) => {}
+                Column::Ext4 | Column::Passthrough => {}
             }
         }
         ensure!(
@@ -282,24 +261,13 @@ fn start_testbed(columns: &[Column], dir: &Path, link: Link) -> Result<Testbed> 
     start().context("--delay and --rate")
 }
 
-fn check_names(targets: &[Target], chosen: &Chosen) -> Result<()> {
+fn check_names(targets: &[Target]) -> Result<()> {
     ensure!(!targets.is_empty(), "nothing to measure: give --target NAME=DIR or --columns NAME");
     for (index, target) in targets.iter().enumerate() {
         let twice = targets[..index].iter().any(|other| other.name == target.name);
         ensure!(!twice, "two targets are called {}", target.name);
     }
-    match chosen.pids.iter().find(|(name, _)| !targets.iter().any(|t| t.name == *name)) {
-        Some((name, _)) => bail!("--pids {name}: there is no such --target"),
-        None => Ok(()),
-    }
-}
-
-fn pids(chosen: &Chosen, name: &str) -> Result<Vec<u32>> {
-    let lists = chosen.pids.iter().filter(|(target, _)| target == name);
-    lists
-        .flat_map(|(_, list)| list.split(','))
-        .map(|pid| pid.parse().with_context(|| format!("--pids {name}: {pid:?} is no process id")))
-        .collect()
+    Ok(())
 }
 
 /// Servers that several columns share.
@@ -321,10 +289,10 @@ fn set_up_column(
         Column::Ext4 => {
             spread_subdirectories(&column_dir);
             let note = file_system(&column_dir);
-            Ok((Target { name, dir: column_dir, backing: Box::new(External::default()) }, note))
+            Ok((Target { name, dir: column_dir, backing: Box::new(External) }, note))
         }
-        Column::Passthrough(caching) => {
-            let child = PassthroughChild::mount(&column_dir, *caching)
+        Column::Passthrough => {
+            let child = PassthroughChild::mount(&column_dir)
                 .context("the passthrough file system cannot be mounted")?;
             spread_subdirectories(child.data());
             let note = format!("FUSE passthrough to {}", file_system(child.data()));

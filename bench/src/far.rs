@@ -170,7 +170,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         report["drops_async_write"] = json!(async_write);
         report["idle"] = json!(mounts::idle(options, &path)?);
     }
-    say(format_args!("{} rounds, {}", options.rounds, machine::pinning(None)));
+    say(format_args!("{} rounds, {}", options.rounds, machine::pinning()));
     options.paths.write(&report)
 }
 

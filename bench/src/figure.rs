@@ -166,7 +166,7 @@ pub(crate) fn report(
         return Ok(());
     }
     print(figures, notes);
-    say(machine::pinning(None));
+    say(machine::pinning());
     let report = json!({ "settings": machine::describe(), "options": options, "figures": figures });
     paths.write(&report)
 }

@@ -96,7 +96,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         say(growth);
     }
     say(report::legend());
-    say(machine::pinning(None));
+    say(machine::pinning());
     let report = json!({
         "settings": machine::describe(),
         "options": options,

@@ -69,7 +69,7 @@ pub(crate) struct Options {
     /// Compare only the sequential write and a read, with the programs of an earlier release
     /// in this directory, on new clusters with default mounts
     #[arg(long, value_name = "DIR")]
-    #[arg(conflicts_with_all = ["targets", "pids", "columns", "replicas", "pin"])]
+    #[arg(conflicts_with_all = ["targets", "columns", "replicas"])]
     #[arg(conflicts_with_all = ["only", "in_flight", "count", "entries", "minutes"])]
     old: Option<PathBuf>,
     #[command(flatten)]
@@ -146,7 +146,7 @@ impl Plan {
 pub(crate) fn run(options: &Options) -> Result<()> {
     options.chosen.paths.check()?;
     let plan = Plan::new(options)?;
-    let pinning = options.chosen.pin()?;
+    let pinning = machine::pinning();
     if let Some(old) = &options.old {
         return large::run(old, plan.sizes.mebibytes, plan.rounds, options);
     }

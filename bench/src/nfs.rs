@@ -1,7 +1,7 @@
 //! An NFSv3 mount in user space, for machines whose kernel has no NFS client.
 //!
 //! The mount options are those of `bftfs-mount`: names, attributes and contents are not cached, and
-//! writes are not delayed. So a comparison shows servers and protocols, not caches. Only what a
+//! each write is FILE_SYNC. So a comparison shows servers and protocols, not caches. Only what a
 //! benchmark needs is implemented: no locks and no special files. A file that is removed while it
 //! is open is gone, because NFS has no open files and this client does no silly renames.
 
@@ -11,7 +11,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use anyhow::{Context as _, Result};
-use clap::{Args, ValueEnum};
+use clap::Args;
 use fuser::MountOption;
 
 use crate::fuse;
@@ -26,25 +26,6 @@ use client::Pool;
 use export::Export;
 use filesystem::Nfs;
 
-/// When the server writes data to its disk.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Writes {
-    /// Before it answers the write (FILE_SYNC), as in NFSv2.
-    Sync,
-    /// At COMMIT, which is sent by fsync(2) and close(2) (UNSTABLE).
-    Async,
-}
-
-impl Writes {
-    /// Returns the name on the command line.
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Self::Sync => "sync",
-            Self::Async => "async",
-        }
-    }
-}
-
 /// Options of `bftfs-bench nfs`.
 #[derive(Debug, Args)]
 pub(crate) struct Options {
@@ -56,9 +37,6 @@ pub(crate) struct Options {
     export: String,
     /// Mount point, an empty directory
     mount_point: PathBuf,
-    /// When the server must write data to its disk
-    #[arg(long, value_enum)]
-    writes: Writes,
 }
 
 /// Mounts and serves until SIGINT, SIGTERM, SIGHUP or an unmount.
@@ -70,7 +48,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         .with_context(|| format!("cannot find {}", options.mount_point.display()))?;
     let (pool, root) = Pool::connect(options.server, options.mount_port, &options.export)
         .with_context(|| format!("no NFS export {} at {}", options.export, options.server))?;
-    let export = Export::new(pool, root, options.writes)
+    let export = Export::new(pool, root)
         .map_err(|error| io::Error::from_raw_os_error(error.code()))
         .context("the server does not describe its export")?;
     let mut config = fuse::config("bftfs-nfs");

@@ -1,7 +1,7 @@
 //! A FUSE file system that passes every call to a directory: the minimum cost of any FUSE mount.
 //!
 //! Like `bftfs-mount` it lets the kernel cache neither entries nor attributes (time to live 0).
-//! File contents are cached until the file's times or size change, or never, as in `bftfs-mount`.
+//! File contents are cached until the file's times or size change.
 
 use std::fs;
 use std::path::PathBuf;
@@ -19,15 +19,6 @@ mod nodes;
 use crate::fuse;
 use filesystem::Passthrough;
 
-/// Caching of file contents in the kernel.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Caching {
-    /// Contents are cached until the file changes.
-    PageCache,
-    /// Every read and write reaches this process.
-    Direct,
-}
-
 /// Options of `bftfs-bench passthrough`.
 #[derive(Debug, Args)]
 pub(crate) struct Options {
@@ -38,9 +29,6 @@ pub(crate) struct Options {
     /// Allow access by other users; the kernel then checks permissions
     #[arg(long)]
     allow_other: bool,
-    /// Bypass the page cache for reads and writes, as bftfs-mount does
-    #[arg(long)]
-    direct_io: bool,
     /// End together with the parent process
     #[arg(long, hide = true)]
     die_with_parent: bool,
@@ -60,8 +48,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         .with_context(|| format!("cannot list {}", mount_point.display()))?
         .count();
     ensure!(entries == 0, "{} is not empty", mount_point.display());
-    let caching = if options.direct_io { Caching::Direct } else { Caching::PageCache };
-    let filesystem = Passthrough::new(&options.dir, caching)
+    let filesystem = Passthrough::new(&options.dir)
         .with_context(|| format!("cannot serve {}", options.dir.display()))?;
     raise_open_files();
     // The kernel has already applied the caller's umask.

@@ -4,13 +4,11 @@
 //! reached from outside, and nothing of them remains when it ends.
 
 use std::path::{Path, PathBuf};
-use std::rc::Rc;
 
 use anyhow::{Context as _, Result};
 use bftfs_dev::testbed::HostReport;
 
 use crate::guarantees::Guarantees;
-use crate::nfs::Writes;
 
 mod daemon;
 mod gluster;
@@ -20,46 +18,39 @@ mod packages;
 mod sandbox;
 mod sshfs;
 
-use daemon::{Daemon, subdirectory};
+use daemon::subdirectory;
+use gluster::BRICKS;
 pub(crate) use mount::PeerMount;
 
 /// Another file system that needs servers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Peer {
-    Nfs(Writes),
-    /// With this number of bricks.
-    Gluster(usize),
+    Nfs,
+    Gluster,
     Sshfs,
 }
 
 /// The column that corresponds to the lecture's NFS-std.
-pub(crate) const NFS_STD: &str = "nfs-sync";
+pub(crate) const NFS_STD: &str = Peer::Nfs.name();
 
 impl Peer {
     /// All of them.
-    pub(crate) const ALL: [Self; 5] = [
-        Self::Nfs(Writes::Sync),
-        Self::Nfs(Writes::Async),
-        Self::Gluster(3),
-        Self::Gluster(1),
-        Self::Sshfs,
-    ];
+    pub(crate) const ALL: [Self; 3] = [Self::Nfs, Self::Gluster, Self::Sshfs];
 
     /// Returns the column's name.
-    pub(crate) fn name(self) -> String {
+    pub(crate) const fn name(self) -> &'static str {
         match self {
-            Self::Nfs(Writes::Sync) => NFS_STD.to_owned(),
-            Self::Nfs(Writes::Async) => "nfs-async".to_owned(),
-            Self::Gluster(replicas) => format!("gluster{replicas}"),
-            Self::Sshfs => "sshfs".to_owned(),
+            Self::Nfs => "nfs-sync",
+            Self::Gluster => "gluster3",
+            Self::Sshfs => "sshfs",
         }
     }
 
     /// Returns the Debian packages, first the one whose version is reported.
     fn packages(self) -> &'static [&'static str] {
         match self {
-            Self::Nfs(_) => &["nfs-ganesha", "nfs-ganesha-vfs", "rpcbind", "iproute2"],
-            Self::Gluster(_) => &["glusterfs-server", "glusterfs-client", "iproute2"],
+            Self::Nfs => &["nfs-ganesha", "nfs-ganesha-vfs", "rpcbind", "iproute2"],
+            Self::Gluster => &["glusterfs-server", "glusterfs-client", "iproute2"],
             Self::Sshfs => &["sshfs", "openssh-server", "openssh-client", "iproute2"],
         }
     }
@@ -67,25 +58,14 @@ impl Peer {
     /// Returns what may be lost and what may be stale, with the settings used here.
     pub(crate) fn guarantees(self) -> Guarantees {
         match self {
-            Self::Nfs(Writes::Sync) => Guarantees::new(
+            Self::Nfs => Guarantees::new(
                 "contents on the server's disk (FILE_SYNC), names in its memory",
                 "the same",
                 nfs::stale(),
             ),
-            Self::Nfs(Writes::Async) => Guarantees::new(
-                "in the server's memory; after close(2) contents on its disk (COMMIT)",
-                "contents on the server's disk (COMMIT)",
-                nfs::stale(),
-            ),
-            Self::Gluster(replicas) => Guarantees::new(
-                &match replicas {
-                    1 => "in the brick's memory, up to 1 MiB of writes in the mount's".to_owned(),
-                    _ => format!("in the memory of {replicas} bricks, up to 1 MiB in the mount's"),
-                },
-                &match replicas {
-                    1 => "on the brick's disk".to_owned(),
-                    _ => format!("on the disks of {replicas} bricks"),
-                },
+            Self::Gluster => Guarantees::new(
+                &format!("in the memory of {BRICKS} bricks, up to 1 MiB in the mount's"),
+                &format!("on the disks of {BRICKS} bricks"),
                 "names, attributes and contents, 1 s",
             ),
             Self::Sshfs => Guarantees::new(
@@ -99,30 +79,22 @@ impl Peer {
     /// Describes the peer for the report.
     fn describe(self, version: &str) -> String {
         match self {
-            Self::Nfs(writes) => {
-                let writes = match writes {
-                    Writes::Sync => "FILE_SYNC writes",
-                    Writes::Async => "UNSTABLE writes and COMMIT at close and fsync",
-                };
-                format!("nfs-ganesha {version} over ext4, NFSv3 with {writes}, {}", nfs::client())
+            Self::Nfs => {
+                let client = nfs::client();
+                format!("nfs-ganesha {version} over ext4, NFSv3 with FILE_SYNC writes, {client}")
             }
-            Self::Gluster(1) => format!("GlusterFS {version}, one brick on ext4"),
-            Self::Gluster(replicas) => {
-                format!("GlusterFS {version}, replica {replicas}, bricks on ext4")
-            }
+            Self::Gluster => format!("GlusterFS {version}, replica {BRICKS}, bricks on ext4"),
             Self::Sshfs => format!("sshfs {version}, OpenSSH's SFTP server over ext4"),
         }
     }
 }
 
-/// The running servers.
+/// The peers that were installed.
 #[derive(Debug)]
 pub(crate) struct Peers {
     dir: PathBuf,
     /// The description of each peer, or why it is not available.
     installed: Vec<(Peer, Result<String, String>)>,
-    nfs: Option<Vec<Rc<Daemon>>>,
-    gluster: Option<Rc<Daemon>>,
 }
 
 impl Peers {
@@ -141,7 +113,7 @@ impl Peers {
                 *version = version.clone().and_then(|_| Err(format!("{error:#}")));
             }
         }
-        Self { dir: dir.to_owned(), installed, nfs: None, gluster: None }
+        Self { dir: dir.to_owned(), installed }
     }
 
     /// Sets the MTU of the loopback interface in the namespaces, never that of the machine.
@@ -158,11 +130,11 @@ impl Peers {
     ///
     /// # Errors
     /// If it is not available or does not start.
-    pub(crate) fn mount(&mut self, peer: Peer, parent: &Path) -> Result<(PeerMount, String)> {
+    pub(crate) fn mount(&self, peer: Peer, parent: &Path) -> Result<(PeerMount, String)> {
         let version = self.version(peer)?;
         let mount = match peer {
-            Peer::Nfs(writes) => nfs::mount(self, parent, writes),
-            Peer::Gluster(replicas) => gluster::mount(self, parent, replicas),
+            Peer::Nfs => nfs::mount(parent),
+            Peer::Gluster => gluster::mount(parent),
             Peer::Sshfs => sshfs::mount(parent, &subdirectory(parent, "data")?, None),
         }?;
         Ok((mount, peer.describe(&version)))

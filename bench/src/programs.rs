@@ -81,7 +81,7 @@ type Times = BTreeMap<(usize, Caches), BTreeMap<String, Vec<f64>>>;
 /// original tree.
 pub(crate) fn run(options: &Options) -> Result<()> {
     options.chosen.paths.check()?;
-    let pinning = options.chosen.pin()?;
+    let pinning = machine::pinning();
     let mut setup = columns::set_up(&options.chosen)?;
     let original = tempfile::tempdir_in(&options.chosen.paths.dir)?;
     let sizes = [("FILES", options.files), ("MEBIBYTES", options.mebibytes)];

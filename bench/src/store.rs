@@ -90,7 +90,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     FreeSpace::of(&options.paths.dir).require(needed, "this run")?;
     let mut settings = machine::describe();
     settings.extend([
-        ("pinning", json!(machine::pinning(None))),
+        ("pinning", json!(machine::pinning())),
         ("rounds", json!(rounds)),
         ("mode", json!(MountMode::default().name())),
         ("replicas", json!(1)),

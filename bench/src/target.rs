@@ -21,13 +21,17 @@ pub(crate) trait Backing: fmt::Debug {
     ///
     /// # Errors
     /// If a process does not answer.
-    fn counters(&self) -> Result<Option<Counters>>;
+    fn counters(&self) -> Result<Option<Counters>> {
+        Ok(None)
+    }
 
     /// Remounts, for cold caches. Does nothing for a directory that we did not mount.
     ///
     /// # Errors
     /// If the file system cannot be mounted again.
-    fn remount(&mut self) -> Result<()>;
+    fn remount(&mut self) -> Result<()> {
+        Ok(())
+    }
 
     /// Waits until everything that was written below `dir` is as durable as the file system makes
     /// it. Returns false if no single call does that.
@@ -61,23 +65,12 @@ pub(crate) struct Counters {
 }
 
 /// An existing directory, possibly a mount that we did not set up.
-#[derive(Debug, Default)]
-pub(crate) struct External {
-    /// Its processes, if the user named them.
-    pub pids: Vec<u32>,
-}
+#[derive(Debug)]
+pub(crate) struct External;
 
 impl Backing for External {
     fn pids(&self) -> Vec<u32> {
-        self.pids.clone()
-    }
-
-    fn counters(&self) -> Result<Option<Counters>> {
-        Ok(None)
-    }
-
-    fn remount(&mut self) -> Result<()> {
-        Ok(())
+        Vec::new()
     }
 
     fn make_durable(&self, dir: &Path) -> Result<bool> {
@@ -102,15 +95,15 @@ pub(crate) struct Target {
 }
 
 impl Target {
-    /// Returns a target for an existing directory, with the processes that serve it.
+    /// Returns a target for an existing directory.
     ///
     /// # Errors
     /// If it is not a directory.
-    pub(crate) fn external(name: &str, dir: &Path, pids: Vec<u32>) -> Result<Self> {
+    pub(crate) fn external(name: &str, dir: &Path) -> Result<Self> {
         let dir = fs::canonicalize(dir)
             .with_context(|| format!("--target {name}: cannot find {}", dir.display()))?;
         ensure!(dir.is_dir(), "--target {name}: {} is not a directory", dir.display());
-        Ok(Self { name: name.to_owned(), dir, backing: Box::new(External { pids }) })
+        Ok(Self { name: name.to_owned(), dir, backing: Box::new(External) })
     }
 
     /// Starts to measure the resources that the target's processes use.
@@ -168,11 +161,20 @@ mod tests {
     use super::*;
     use std::process::Command;
 
+    #[derive(Debug)]
+    struct Process(u32);
+
+    impl Backing for Process {
+        fn pids(&self) -> Vec<u32> {
+            vec![self.0]
+        }
+    }
+
     #[test]
     fn usage_is_unknown_after_a_process_has_ended() {
         let mut child = Command::new("sleep").arg("600").spawn().expect("sleep(1) exists");
-        let dir = tempfile::tempdir().expect("a temporary directory");
-        let target = Target::external("x", dir.path(), vec![child.id()]).expect("a directory");
+        let backing = Box::new(Process(child.id()));
+        let target = Target { name: "x".to_owned(), dir: PathBuf::new(), backing };
         let meter = target.meter().expect("it runs");
         assert!(target.usage(&meter).expect("it still runs").cpu.is_some());
         child.kill().and_then(|()| child.wait()).expect("it ends");

@@ -44,7 +44,7 @@ const GROUP: usize = 4 * LINE + LINE / 2;
 /// Options of `bftfs-bench chart`.
 #[derive(Debug, Args)]
 pub(crate) struct Options {
-    /// A file that `andrew --json` has written, for one number of --copies
+    /// A file that `andrew --json` has written
     report: PathBuf,
 }
 
@@ -56,7 +56,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     let read = || -> Result<Markup> {
         let report = serde_json::from_slice(&fs::read(&options.report)?)?;
         draw(&report).with_context(|| {
-            format!("it is no single report of `andrew --columns {}`", PAPER_CLIENT.join(","))
+            format!("it is no report of `andrew --columns {}`", PAPER_CLIENT.join(","))
         })
     };
     let chart = read().with_context(|| format!("cannot draw {}", options.report.display()))?;

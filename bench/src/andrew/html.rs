@@ -27,9 +27,8 @@ const STYLE: &str = "body{font:16px/1.5 system-ui,sans-serif;margin:2rem auto;ma
 ///
 /// # Errors
 /// If the chart cannot be drawn.
-pub(crate) fn render(reports: &[Report]) -> Result<String> {
-    let sections = reports.iter().map(section).collect::<Result<Vec<_>>>()?;
-    let opening = draw(&serde_json::to_value(reports.first())?);
+pub(crate) fn render(report: &Report) -> Result<String> {
+    let opening = draw(&serde_json::to_value(report)?);
     let page = html! {
         (DOCTYPE)
         html lang="en" {
@@ -49,7 +48,7 @@ pub(crate) fn render(reports: &[Report]) -> Result<String> {
                     "Median seconds to make directories, and to copy, stat, read and compile a "
                     "source tree. Lower is better. BFS-nr is the same server without replication."
                 }
-                @for section in sections { (section) }
+                (section(report)?)
             }
         }
     };

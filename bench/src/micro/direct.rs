@@ -119,10 +119,6 @@ impl Backing for DirectBacking {
         Ok(Some(Counters { messages, operations: ordered + client.operations.reads, ordered }))
     }
 
-    fn remount(&mut self) -> Result<()> {
-        Ok(())
-    }
-
     fn replicas(&self) -> Option<Rc<DevCluster>> {
         Some(Rc::clone(&self.replicas))
     }

@@ -64,13 +64,13 @@ pub(super) fn run(old: &Path, mebibytes: usize, rounds: usize, options: &Options
     let mut cases = Vec::from_iter(own.iter().map(|&(name, ..)| name.to_owned()));
     let wanted = options.chosen.network_peers().context("--old takes only peers with servers")?;
     let dir = paths.temporary()?;
-    let (mut peers, mut mounts) = (Peers::prepare(&wanted, dir.path()), Vec::new());
+    let (peers, mut mounts) = (Peers::prepare(&wanted, dir.path()), Vec::new());
     mtu.map_or(Ok(()), |mtu| peers.set_mtu(mtu)).context("--mtu")?;
     for peer in wanted {
         let parent = dir.path().join(peer.name());
         fs::create_dir(&parent)?;
         mounts.push(peers.mount(peer, &parent).with_context(|| peer.name())?.0);
-        cases.push(peer.name());
+        cases.push(peer.name().to_owned());
     }
     let (durability, mode) = (Durability::Sync, MountMode::default());
     let plan = Plan { parent: paths.dir.clone(), replicas: REPLICAS, durability, mode };

@@ -6,14 +6,13 @@ use std::path::Path;
 
 use fuser::{Errno, FileAttr, FileType, INodeNo};
 use nfs3_client::nfs3_types::nfs3::{
-    COMMIT3args, CREATE3args, FSINFO3args, GETATTR3args, LOOKUP3args, MKDIR3args, Nfs3Option,
-    READ3args, READDIRPLUS3args, SETATTR3args, SYMLINK3args, WRITE3args, cookieverf3, createhow3,
-    diropargs3, fattr3, nfs_fh3, post_op_attr, post_op_fh3, sattr3, stable_how, symlinkdata3,
+    CREATE3args, FSINFO3args, GETATTR3args, LOOKUP3args, MKDIR3args, Nfs3Option, READ3args,
+    READDIRPLUS3args, SETATTR3args, SYMLINK3args, WRITE3args, cookieverf3, createhow3, diropargs3,
+    fattr3, nfs_fh3, post_op_attr, post_op_fh3, sattr3, stable_how, symlinkdata3,
 };
 use nfs3_client::nfs3_types::xdr_codec::Opaque;
 use rustix::fs::OFlags;
 
-use super::Writes;
 use super::client::Pool;
 use super::convert;
 use super::nodes::{Node, Nodes};
@@ -31,7 +30,6 @@ pub(super) struct Export {
     pub(super) pool: Pool,
     pub(super) nodes: Nodes,
     root: u64,
-    writes: Writes,
     /// The server's maximum sizes of a write and of a read.
     write_bytes: usize,
     read_bytes: u32,
@@ -39,13 +37,12 @@ pub(super) struct Export {
 
 impl Export {
     /// Serves the export whose root has the file handle `root`.
-    pub(super) fn new(pool: Pool, root: nfs_fh3, writes: Writes) -> Result<Self> {
+    pub(super) fn new(pool: Pool, root: nfs_fh3) -> Result<Self> {
         let limits = pool.call(async |nfs| nfs.fsinfo(&FSINFO3args::from(root.clone())).await)?;
         let mut this = Self {
             pool,
             nodes: Nodes::new(root.clone()),
             root: 0,
-            writes,
             write_bytes: usize::try_from(limits.wtmax.max(4096)).unwrap_or(4096),
             read_bytes: limits.rtmax.max(4096),
         };
@@ -170,38 +167,21 @@ impl Export {
 
     pub(super) fn write_all(&self, ino: INodeNo, mut offset: u64, mut data: &[u8]) -> Result<()> {
         let node = self.nodes.node(ino)?;
-        let stable = match self.writes {
-            Writes::Sync => stable_how::FILE_SYNC,
-            Writes::Async => stable_how::UNSTABLE,
-        };
+        let stable = stable_how::FILE_SYNC;
         while !data.is_empty() {
             let part = &data[..data.len().min(self.write_bytes)];
             let count = u32::try_from(part.len()).map_err(|_| Errno::EINVAL)?;
             let file = node.handle();
             let args = WRITE3args { file, offset, count, stable, data: Opaque::borrowed(part) };
             let answer = self.pool.call(async |nfs| nfs.write(&args).await)?;
-            if answer.committed != stable_how::FILE_SYNC {
-                node.written();
-            }
             let done = answer.count as usize;
-            if done == 0 || done > part.len() {
+            if done == 0 || done > part.len() || answer.committed != stable {
                 return Err(Errno::EIO);
             }
             offset += done as u64;
             data = &data[done..];
         }
         Ok(())
-    }
-
-    /// Sends COMMIT if the server may hold data that is not on its disk.
-    pub(super) fn commit(&self, ino: INodeNo) -> Result<()> {
-        let node = self.nodes.node(ino)?;
-        if !node.take_uncommitted() {
-            return Ok(());
-        }
-        let args = COMMIT3args { file: node.handle(), offset: 0, count: 0 };
-        let committed = self.pool.call(async |nfs| nfs.commit(&args).await);
-        committed.map(drop).inspect_err(|_| node.written())
     }
 
     pub(super) fn list(&self, ino: INodeNo) -> Result<Listing> {

@@ -1,7 +1,6 @@
 //! The files that the kernel refers to, with the server's handles.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use fuser::{Errno, INodeNo};
 use nfs3_client::nfs3_types::nfs3::nfs_fh3;
@@ -12,28 +11,16 @@ use crate::fuse::References;
 #[derive(Debug)]
 pub(super) struct Node {
     handle: nfs_fh3,
-    /// Whether data was written that may not be on the server's disk.
-    uncommitted: AtomicBool,
 }
 
 impl Node {
     fn new(handle: nfs_fh3) -> Self {
-        Self { handle, uncommitted: AtomicBool::new(false) }
+        Self { handle }
     }
 
     /// Returns the server's file handle.
     pub(super) fn handle(&self) -> nfs_fh3 {
         self.handle.clone()
-    }
-
-    /// Records a write that was not synchronous.
-    pub(super) fn written(&self) {
-        self.uncommitted.store(true, Ordering::Relaxed);
-    }
-
-    /// Returns whether a COMMIT is due, and resets that. The caller must send it.
-    pub(super) fn take_uncommitted(&self) -> bool {
-        self.uncommitted.swap(false, Ordering::Relaxed)
     }
 }
 
@@ -86,9 +73,8 @@ mod tests {
         let nodes = Nodes::new(handle(0));
         nodes.add_reference(INodeNo(5), handle(1));
         nodes.add_reference(INodeNo(5), handle(1));
-        nodes.node(INodeNo(5)).expect("it is known").written();
         nodes.forget(INodeNo(5), 1);
-        assert!(nodes.node(INodeNo(5)).expect("one is left").take_uncommitted());
+        assert!(nodes.node(INodeNo(5)).is_ok(), "one is left");
         nodes.forget(INodeNo(5), 1);
         assert!(nodes.node(INodeNo(5)).is_err());
         assert_eq!(nodes.node(INodeNo::ROOT).expect("always").handle(), handle(0));
@@ -98,10 +84,8 @@ mod tests {
     fn a_reused_inode_number_refers_to_the_new_file() {
         let nodes = Nodes::new(handle(0));
         nodes.add_reference(INodeNo(5), handle(1));
-        nodes.node(INodeNo(5)).expect("it is known").written();
         nodes.add_reference(INodeNo(5), handle(2));
         let node = nodes.node(INodeNo(5)).expect("it is known");
         assert_eq!(node.handle(), handle(2));
-        assert!(!node.take_uncommitted(), "what was written belongs to the old file");
     }
 }

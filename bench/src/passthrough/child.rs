@@ -11,8 +11,7 @@ use anyhow::{Context as _, Result, bail};
 use rustix::mount::UnmountFlags;
 use rustix::process::{Pid, Signal};
 
-use super::Caching;
-use crate::target::{Backing, Counters};
+use crate::target::Backing;
 
 /// Time limit for mounting and for unmounting.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -24,7 +23,6 @@ const POLL: Duration = Duration::from_millis(5);
 pub(crate) struct PassthroughChild {
     data: PathBuf,
     mount_point: PathBuf,
-    caching: Caching,
     child: Child,
 }
 
@@ -33,13 +31,13 @@ impl PassthroughChild {
     ///
     /// # Errors
     /// If it is not mounted within 10 s.
-    pub(crate) fn mount(dir: &Path, caching: Caching) -> Result<Self> {
+    pub(crate) fn mount(dir: &Path) -> Result<Self> {
         let (data, mount_point) = (dir.join("data"), dir.join("mnt"));
         for path in [&data, &mount_point] {
             fs::create_dir(path).with_context(|| format!("cannot make {}", path.display()))?;
         }
-        let child = start(&data, &mount_point, caching)?;
-        Ok(Self { data, mount_point, caching, child })
+        let child = start(&data, &mount_point)?;
+        Ok(Self { data, mount_point, child })
     }
 
     /// Returns the underlying directory.
@@ -71,12 +69,11 @@ impl PassthroughChild {
 }
 
 /// Starts the process and waits until it is mounted.
-fn start(data: &Path, mount_point: &Path, caching: Caching) -> Result<Child> {
+fn start(data: &Path, mount_point: &Path) -> Result<Child> {
     use std::os::unix::process::CommandExt as _;
     let program = env::current_exe().context("cannot find this program")?;
     let mut child = Command::new(program)
         .args(["passthrough", "--die-with-parent"])
-        .args((caching == Caching::Direct).then_some("--direct-io"))
         .args([data, mount_point])
         .stdin(Stdio::null())
         // Not in the terminal's process group: Ctrl-C must not unmount before the clean-up.
@@ -111,13 +108,9 @@ impl Backing for PassthroughChild {
         vec![self.child.id()]
     }
 
-    fn counters(&self) -> Result<Option<Counters>> {
-        Ok(None)
-    }
-
     fn remount(&mut self) -> Result<()> {
         self.stop()?;
-        self.child = start(&self.data, &self.mount_point, self.caching)?;
+        self.child = start(&self.data, &self.mount_point)?;
         Ok(())
     }
 }

@@ -20,7 +20,6 @@ use rustix::fs::{
 };
 use rustix::io::{Errno, Result};
 
-use super::Caching;
 use super::convert::{io_flags, open_flags, raw_kind, raw_mode, read_full, timespec};
 use super::nodes::{Node, Nodes, file_type};
 use crate::fuse::{self, Handles, Listing};
@@ -31,26 +30,13 @@ pub(super) struct Passthrough {
     nodes: Nodes,
     files: Handles<File>,
     dirs: Handles<Mutex<Listing>>,
-    caching: Caching,
 }
 
 impl Passthrough {
     /// Serves the directory `root`.
-    pub(super) fn new(root: &Path, caching: Caching) -> Result<Self> {
+    pub(super) fn new(root: &Path) -> Result<Self> {
         let nodes = Nodes::new(root)?;
-        Ok(Self { nodes, files: Handles::default(), dirs: Handles::default(), caching })
-    }
-
-    /// Returns the kernel's flags for open files.
-    fn file_flags(&self) -> FopenFlags {
-        match self.caching {
-            Caching::PageCache => FopenFlags::empty(),
-            Caching::Direct => {
-                FopenFlags::FOPEN_DIRECT_IO
-                    | FopenFlags::FOPEN_NOFLUSH
-                    | FopenFlags::FOPEN_PARALLEL_DIRECT_WRITES
-            }
-        }
+        Ok(Self { nodes, files: Handles::default(), dirs: Handles::default() })
     }
 
     /// Changes the owner of a new file to the caller, and looks the file up.
@@ -143,20 +129,18 @@ fn reply_empty(reply: ReplyEmpty, result: Result<()>) {
     fuse::reply_empty(reply, result.map_err(errno));
 }
 
-fn reply_opened(reply: ReplyOpen, result: Result<FileHandle>, flags: FopenFlags) {
+fn reply_opened(reply: ReplyOpen, result: Result<FileHandle>) {
     match result {
-        Ok(handle) => reply.opened(handle, flags),
+        Ok(handle) => reply.opened(handle, FopenFlags::empty()),
         Err(error) => reply.error(errno(error)),
     }
 }
 
 impl Filesystem for Passthrough {
     fn init(&mut self, _req: &Request, config: &mut KernelConfig) -> io::Result<()> {
-        let wanted = match self.caching {
-            Caching::PageCache => InitFlags::FUSE_AUTO_INVAL_DATA,
-            Caching::Direct => InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP | InitFlags::FUSE_ASYNC_DIO,
-        };
-        let wanted = wanted | InitFlags::FUSE_ATOMIC_O_TRUNC | InitFlags::FUSE_PARALLEL_DIROPS;
+        let wanted = InitFlags::FUSE_AUTO_INVAL_DATA
+            | InitFlags::FUSE_ATOMIC_O_TRUNC
+            | InitFlags::FUSE_PARALLEL_DIROPS;
         config.add_capabilities(wanted).map_err(|missing| {
             let message = format!("the kernel's FUSE lacks {missing:?}");
             io::Error::new(io::ErrorKind::Unsupported, message)
@@ -297,7 +281,7 @@ impl Filesystem for Passthrough {
     }
 
     fn open(&self, _req: &Request, ino: INodeNo, flags: OpenFlags, _: bool, reply: ReplyOpen) {
-        reply_opened(reply, self.open_file(ino, flags), self.file_flags());
+        reply_opened(reply, self.open_file(ino, flags));
     }
 
     fn create(
@@ -315,7 +299,7 @@ impl Filesystem for Passthrough {
     ) {
         let mode = raw_mode(mode);
         let made = self.create_file(owner, (parent, name), mode, flags.0);
-        fuse::reply_created(reply, made.map_err(errno), self.file_flags());
+        fuse::reply_created(reply, made.map_err(errno), FopenFlags::empty());
     }
 
     fn read(
@@ -405,7 +389,7 @@ impl Filesystem for Passthrough {
 
     fn opendir(&self, _req: &Request, ino: INodeNo, _flags: OpenFlags, reply: ReplyOpen) {
         let handle = self.nodes.node(ino).map(|_| self.dirs.open(Mutex::default()));
-        reply_opened(reply, handle, FopenFlags::empty());
+        reply_opened(reply, handle);
     }
 
     fn readdir(

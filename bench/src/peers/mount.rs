@@ -4,7 +4,6 @@ use std::ffi::OsString;
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::rc::Rc;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -12,7 +11,7 @@ use anyhow::{Context as _, Result};
 use rustix::mount::UnmountFlags;
 
 use super::daemon::{Daemon, run};
-use crate::target::{Backing, Counters};
+use crate::target::Backing;
 
 /// Time limit for a busy file system to be unmounted, and then for its process to end.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -26,13 +25,13 @@ pub(super) enum How {
     Kernel(Vec<OsString>),
 }
 
-/// A mount. Dropping it unmounts, then ends the servers that no other mount uses.
+/// A mount. Dropping it unmounts, then ends its servers.
 #[derive(Debug)]
 pub(crate) struct PeerMount {
     point: PathBuf,
     how: How,
     process: Option<Daemon>,
-    servers: Vec<Rc<Daemon>>,
+    servers: Vec<Daemon>,
 }
 
 impl PeerMount {
@@ -40,7 +39,7 @@ impl PeerMount {
     ///
     /// # Errors
     /// If it does not mount in time.
-    pub(super) fn new(point: PathBuf, how: How, servers: Vec<Rc<Daemon>>) -> Result<Self> {
+    pub(super) fn new(point: PathBuf, how: How, servers: Vec<Daemon>) -> Result<Self> {
         let mut this = Self { point, how, process: None, servers };
         this.mount()?;
         Ok(this)
@@ -94,12 +93,7 @@ impl PeerMount {
 
 impl Backing for PeerMount {
     fn pids(&self) -> Vec<u32> {
-        let servers = self.servers.iter().map(Rc::as_ref);
-        servers.chain(&self.process).flat_map(Daemon::pids).collect()
-    }
-
-    fn counters(&self) -> Result<Option<Counters>> {
-        Ok(None)
+        self.servers.iter().chain(&self.process).flat_map(Daemon::pids).collect()
     }
 
     fn is_peer(&self) -> bool {

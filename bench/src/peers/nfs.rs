@@ -4,20 +4,17 @@ use std::env;
 use std::fs;
 use std::net::TcpStream;
 use std::path::Path;
-use std::rc::Rc;
 
 use anyhow::{Context as _, Result};
 
-use super::Peers;
 use super::daemon::{Daemon, run, subdirectory, words};
 use super::mount::{How, PeerMount};
 use super::sandbox::ADDRESS;
 use crate::local_disk::spread_subdirectories;
-use crate::nfs::Writes;
 
 const NFS_PORT: u16 = 20490;
 const MOUNT_PORT: u16 = 20491;
-/// Name of the exported directory. The two NFS columns share it, and only one works at a time.
+/// Name of the exported directory.
 const EXPORT: &str = "export";
 
 /// Describes the client for the report.
@@ -39,34 +36,26 @@ fn in_kernel() -> bool {
     known() || (run("modprobe", &["nfs"]).is_ok() && known())
 }
 
-/// Mounts the export below `parent`. Starts the servers if they are not running.
-pub(super) fn mount(peers: &mut Peers, parent: &Path, writes: Writes) -> Result<PeerMount> {
-    let servers = match &peers.nfs {
-        Some(servers) => servers.clone(),
-        None => serve(&peers.dir)?,
-    };
-    peers.nfs = Some(servers.clone());
-    let export = peers.dir.join("ganesha").join(EXPORT);
+/// Starts the servers, and mounts their export below `parent`.
+pub(super) fn mount(parent: &Path) -> Result<PeerMount> {
+    let (servers, export) = (serve(parent)?, parent.join(EXPORT));
     let point = subdirectory(parent, "mnt")?;
     let how = if in_kernel() {
-        let sync = if writes == Writes::Sync { ",sync" } else { "" };
         let options =
-            format!("vers=3,proto=tcp,nolock,port={NFS_PORT},mountport={MOUNT_PORT}{sync}");
+            format!("vers=3,proto=tcp,nolock,port={NFS_PORT},mountport={MOUNT_PORT},sync");
         let source = format!("{ADDRESS}:{}", export.display());
         How::Kernel(words([&"-t", &"nfs", &"-o", &options, &source, &point]))
     } else {
         let program = env::current_exe().context("cannot find this program")?;
         let (server, port) = (format!("{ADDRESS}:{NFS_PORT}"), MOUNT_PORT.to_string());
-        let writes = format!("--writes={}", writes.name());
-        How::Process(words([&program, &"nfs", &writes, &server, &port, &export, &point]))
+        How::Process(words([&program, &"nfs", &server, &port, &export, &point]))
     };
     PeerMount::new(point, how, servers)
 }
 
 /// Starts the server, and the port mapper that it requires.
-fn serve(dir: &Path) -> Result<Vec<Rc<Daemon>>> {
-    let dir = subdirectory(dir, "ganesha")?;
-    spread_subdirectories(&subdirectory(&dir, EXPORT)?);
+fn serve(dir: &Path) -> Result<Vec<Daemon>> {
+    spread_subdirectories(&subdirectory(dir, EXPORT)?);
     fs::create_dir_all("/var/lib/nfs/ganesha/v4recov")
         .context("cannot create its state directory")?;
     let mut mapper = Daemon::server(dir.join("rpcbind.log"), &["rpcbind", "-f"])?;
@@ -78,7 +67,7 @@ fn serve(dir: &Path) -> Result<Vec<Rc<Daemon>>> {
     let command = words([&"ganesha.nfsd", &"-F", &"-L", &"STDERR", &"-f", &config, &"-p", &pid]);
     let mut server = Daemon::server(log, &command)?;
     server.wait("nfs-ganesha", || TcpStream::connect((ADDRESS, NFS_PORT)).is_ok())?;
-    Ok(vec![Rc::new(mapper), Rc::new(server)])
+    Ok(vec![mapper, server])
 }
 
 fn configuration(export: &Path) -> String {

@@ -3,7 +3,6 @@
 use std::ffi::OsString;
 use std::fs;
 use std::path::Path;
-use std::rc::Rc;
 
 use anyhow::Result;
 use bftfs_dev::testbed::HostReport;
@@ -43,7 +42,7 @@ pub(super) fn mount(
     );
     let source = format!("root@{address}:{}", data.display());
     let command = words([&"sshfs", &"-f", &"-o", &options, &source, &point]);
-    PeerMount::new(point, How::Process(on(near, command)), vec![Rc::new(server)])
+    PeerMount::new(point, How::Process(on(near, command)), vec![server])
 }
 
 /// Makes `command` run in the network of `host`, if one is given.

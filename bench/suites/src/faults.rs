@@ -120,7 +120,7 @@ pub fn run(options: &FaultsOptions) -> Result<()> {
     options.paths.check()?;
     let mut settings = machine::describe();
     settings.extend([
-        ("pinning", json!(machine::pinning(None))),
+        ("pinning", json!(machine::pinning())),
         ("workers", json!(load::WORKERS)),
         ("turns", json!(options.turns)),
         ("turn_seconds", json!(options.seconds)),

@@ -122,7 +122,7 @@ fn a_peer_that_cannot_be_installed_is_reported_and_the_others_are_measured() {
     let path = std::env::var("PATH").expect("a search path");
     let html = bench.path("report.html");
     let output = bench
-        .command(&["--runs=1", "--copies=1,2", "--peers=sshfs,ext4"])
+        .command(&["--runs=1", "--peers=sshfs,ext4"])
         .arg(format!("--html={}", html.display()))
         .arg(format!("--tree={}", tree.display()))
         .env("PATH", format!("{}:{path}", programs.display()))
@@ -131,18 +131,14 @@ fn a_peer_that_cannot_be_installed_is_reported_and_the_others_are_measured() {
     let message = String::from_utf8_lossy(&output.stderr).into_owned();
     assert!(output.status.success(), "{message}");
     bench.assert_clean();
-    let reports = bench.report();
-    assert_eq!(reports.as_array().map(Vec::len), Some(2), "one report for each of --copies");
-    for (report, copies) in [(&reports[0], 1), (&reports[1], 2)] {
-        assert_eq!(report["settings"]["copies"], copies);
-        let why = report["missing"]["sshfs"].as_str().expect("a reason");
-        assert!(why.contains("cannot install sshfs") && why.contains("none of this here"), "{why}");
-        assert_eq!(report["order"], serde_json::json!(["ext4", "nr", "other"]));
-        assert_eq!(report["ratios"]["ext4"]["ext4"], 100.0);
-        assert_eq!(report["promises"]["ext4"]["synced"], "on the disk");
-    }
+    let report = bench.report();
+    let why = report["missing"]["sshfs"].as_str().expect("a reason");
+    assert!(why.contains("cannot install sshfs") && why.contains("none of this here"), "{why}");
+    assert_eq!(report["order"], serde_json::json!(["ext4", "nr", "other"]));
+    assert_eq!(report["ratios"]["ext4"]["ext4"], 100.0);
+    assert_eq!(report["promises"]["ext4"]["synced"], "on the disk");
     let table = String::from_utf8(output.stdout).expect("UTF-8");
-    assert_eq!(table.matches("not measured: sshfs: cannot install sshfs").count(), 2, "{table}");
+    assert_eq!(table.matches("not measured: sshfs: cannot install sshfs").count(), 1, "{table}");
     assert!(table.contains("Against BFS-nr") && table.contains("Against everything"), "{table}");
     assert!(table.contains("ext4: cache kernel, durability local disk"), "{table}");
     assert!(fs::read_to_string(html).expect("a page").contains("not measured: sshfs"));
@@ -150,7 +146,7 @@ fn a_peer_that_cannot_be_installed_is_reported_and_the_others_are_measured() {
     let mut chart = Command::new(env!("CARGO_BIN_EXE_bftfs-bench"));
     let output = chart.arg("chart").arg(bench.path("report.json")).output().expect("it runs");
     let message = String::from_utf8_lossy(&output.stderr);
-    assert!(!output.status.success() && message.contains("no single report"), "{message}");
+    assert!(!output.status.success() && message.contains("no report"), "{message}");
 }
 
 #[test]
@@ -180,8 +176,6 @@ fn wrong_arguments_are_named() {
     };
     refused(&["--target=nr=."], "two targets are called nr");
     refused(&["--target=x=/nowhere/at/all"], "/nowhere/at/all");
-    refused(&["--pids=zz=1"], "there is no such --target");
-    refused(&["--pids=nr=x"], "no process id");
     refused(&["--columns=ext5"], "ext5");
     refused(&["--peers=ntfs"], "expected one of ext4, passthrough, nfs-sync");
     refused(&["--replicas=5"], "expected 4, 7, 10");
@@ -238,17 +232,6 @@ mod long {
         assert!(table.contains("(100 %)"), "no share of the baseline in {table}");
         let page = fs::read_to_string(html).expect("a page was written");
         assert!(page.contains("<svg") && page.contains("(100 %)") && !page.contains("src="));
-    }
-
-    #[test]
-    fn cpu_time_is_measured_for_the_given_processes() {
-        let bench = Bench::new();
-        let own = format!("--pids=nr={}", std::process::id());
-        let output = bench.run(&["--runs=1", &own]);
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        let report = bench.report();
-        assert!(report["columns"]["nr"]["cpu"]["total"].is_f64());
-        assert!(report["columns"]["other"]["cpu"].is_null());
     }
 
     #[test]

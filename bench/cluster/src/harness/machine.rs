@@ -6,31 +6,14 @@ use std::ffi::OsString;
 use std::fs;
 use std::process::Command;
 
-use anyhow::{Context as _, Result, bail};
-use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
+use rustix::thread::sched_getaffinity;
 use serde_json::{Value, json};
 
-/// Restricts this process, and all processes that it starts afterwards, to the CPUs `cpus`.
-///
-/// # Errors
-/// If there is no such CPU.
-pub fn pin(cpus: &[usize]) -> Result<()> {
-    let mut set = CpuSet::new();
-    for &cpu in cpus {
-        if cpu >= CpuSet::MAX_CPU {
-            bail!("--pin {cpu}: there is no such CPU");
-        }
-        set.set(cpu);
-    }
-    sched_setaffinity(None, &set).with_context(|| format!("cannot pin to the CPUs {cpus:?}"))
-}
-
-/// Describes the pinning for the report.
-pub fn pinning(pin: Option<&[usize]>) -> String {
-    match (pin, sched_getaffinity(None)) {
-        (Some(cpus), _) => format!("all processes on CPUs {cpus:?}"),
-        (None, Ok(set)) => format!("unpinned, {} CPUs", set.count()),
-        (None, Err(error)) => format!("unknown: {error}"),
+/// Says for the report which CPUs the processes may use.
+pub fn pinning() -> String {
+    match sched_getaffinity(None) {
+        Ok(set) => format!("unpinned, {} CPUs", set.count()),
+        Err(error) => format!("unknown: {error}"),
     }
 }
 
