@@ -22,7 +22,7 @@ pub(crate) enum Other {
     Growth(growth::Options),
     /// Effects on a mount when replicas crash, lie or return
     Faults(faults::FaultsOptions),
-    /// The bad days of docs/recovery.md: what operators do, and what users notice
+    /// An upgrade of one replica after the other, and what users notice of it
     Rehearse(faults::rehearse::RehearseOptions),
     /// The bytes that a replica writes for each byte that a user writes
     Store(store::Options),

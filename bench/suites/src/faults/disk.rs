@@ -252,7 +252,7 @@ impl WriterFiles {
 
 /// Fills the disk of one replica, which must end, and resume when there is space. Returns false
 /// without root.
-pub(super) fn fill_one(testbed: &Testbed) -> Result<bool> {
+fn fill_one(testbed: &Testbed) -> Result<bool> {
     if !rustix::process::geteuid().is_root() {
         eprintln!("skipped: filling a disk needs root, to mount a small one");
         return Ok(false);

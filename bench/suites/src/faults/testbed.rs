@@ -35,9 +35,7 @@ impl Testbed {
         byzantine: BTreeMap<u32, Lie>,
         programs: Option<PathBuf>,
     ) -> Result<Self> {
-        let clients = ["dev", "guest"].map(ToString::to_string).to_vec();
-        let choose =
-            |options| UpOptions { byzantine, clients, programs: programs.clone(), ..options };
+        let choose = |options| UpOptions { byzantine, programs: programs.clone(), ..options };
         let cluster = DevCluster::temporary(parent, choose)?;
         let request = cluster.mount_request("mnt", MountMode::Strict)?;
         let mount = cluster.mount(&MountRequest { programs, ..request })?;
