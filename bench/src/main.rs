@@ -13,7 +13,7 @@ use std::sync::LazyLock;
 
 use anyhow::Result;
 use bftfs_dev::harness::{
-    bytes, fill, free_space, interrupt, local_disk, machine, output, progress, stats,
+    bytes, fill, free_space, interrupt, local_disk, machine, output, program, progress, stats, wait,
 };
 use clap::{Parser, Subcommand};
 

@@ -17,7 +17,7 @@ use crate::columns::{self, Chosen};
 use crate::progress::Progress;
 use crate::stats::median;
 use crate::target::Target;
-use crate::{interrupt, machine, output};
+use crate::{interrupt, machine, output, program};
 
 /// How often a program runs with warm caches in each round.
 const WARM_RUNS: usize = 3;
@@ -94,8 +94,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     for target in &setup.targets {
         eprintln!("copying the tree to {}", target.name);
         let from = original.path().join(".");
-        let copied = Command::new("cp").arg("-a").arg(from).arg(tree(target)).status()?;
-        ensure!(copied.success(), "cannot copy the tree to {}", target.name);
+        program::run(Command::new("cp").arg("-a").arg(from).arg(tree(target)))?;
     }
     let times = measure_all(&mut setup.targets, options, &expected);
     let order: Vec<String> = setup.targets.iter().map(|target| target.name.clone()).collect();
@@ -133,10 +132,7 @@ fn shell(dir: &Path, script: &str, variables: &[(&str, String)]) -> Result<Strin
     // A repository of another user, as a mount may show it, is refused otherwise.
     bash.envs([("GIT_CONFIG_COUNT", "1"), ("GIT_CONFIG_KEY_0", "safe.directory")]);
     bash.env("GIT_CONFIG_VALUE_0", "*").envs(variables.iter().map(|(k, v)| (k, v)));
-    let output = bash.output().context("cannot start bash")?;
-    let errors = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "{}: {}", script.trim(), errors.trim());
-    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    program::run(&mut bash)
 }
 
 fn measure_all(targets: &mut [Target], options: &Options, expected: &[String]) -> Result<Times> {

@@ -7,5 +7,7 @@ pub mod interrupt;
 pub mod local_disk;
 pub mod machine;
 pub mod output;
+pub mod program;
 pub mod progress;
 pub mod stats;
+pub mod wait;

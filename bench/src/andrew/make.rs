@@ -3,14 +3,14 @@
 use std::ffi::{OsStr, OsString};
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
 
 use super::phases::walk;
 use super::tree::{Build, Tree};
-use crate::interrupt;
 use crate::machine::compiler;
+use crate::{interrupt, program};
 
 /// Name of the linked program, in the root of the copy.
 const PROGRAM: &str = "andrew-program";
@@ -62,11 +62,7 @@ fn link(root: &Path, objects: &[PathBuf]) -> Result<()> {
 fn check_program(root: &Path, wanted: Option<&str>) -> Result<()> {
     let printed = run(&mut Command::new(root.join(PROGRAM)), root)?;
     if let Some(wanted) = wanted {
-        ensure!(
-            printed == wanted.as_bytes(),
-            "the linked program printed {:?}, not {wanted:?}",
-            String::from_utf8_lossy(&printed)
-        );
+        ensure!(printed == wanted, "the linked program printed {printed:?}, not {wanted:?}");
     }
     Ok(())
 }
@@ -81,27 +77,9 @@ pub(super) fn warm_compiler() -> Result<()> {
 }
 
 /// Runs `command` in `dir` to completion and returns its standard output.
-fn run(command: &mut Command, dir: &Path) -> Result<Vec<u8>> {
+fn run(command: &mut Command, dir: &Path) -> Result<String> {
     interrupt::check()?;
-    let output = command
-        .current_dir(dir)
-        .env("LC_ALL", "C")
-        .stdin(Stdio::null())
-        .output()
-        .with_context(|| format!("cannot run {}", command.get_program().display()))?;
+    let output = program::run(command.current_dir(dir).env("LC_ALL", "C"));
     // Ctrl-C reaches the compiler too: report the interrupt, not a failure of the compiler.
-    interrupt::check()?;
-    ensure!(
-        output.status.success(),
-        "{} failed ({}): {}",
-        command_line(command),
-        output.status,
-        String::from_utf8_lossy(&output.stderr).trim_end()
-    );
-    Ok(output.stdout)
-}
-
-fn command_line(command: &Command) -> String {
-    let words = [command.get_program()].into_iter().chain(command.get_args());
-    words.map(|word| word.to_string_lossy()).collect::<Vec<_>>().join(" ")
+    interrupt::check().and(output)
 }

@@ -18,6 +18,7 @@ use rustix::fs::{Mode, SeekFrom, XattrFlags};
 use super::lab::Lab;
 use super::work::{self, contents, create, each, entry};
 use crate::fill::{CHUNK_BYTES, mix};
+use crate::program;
 
 /// The size of a small write.
 const PAGE_BYTES: usize = 4096;
@@ -110,7 +111,9 @@ fn files(lab: &mut Lab, n: u64) -> Result<()> {
     lab.phase("read, second mount", || each(n, read))?;
     sleep(CALM);
     // No umask gives a new file this bit.
-    lab.phase("chmod -R", || work::program(Command::new("chmod").args(["-R", "u+x"]).arg(dir)))?;
+    lab.phase("chmod -R", || {
+        program::run(Command::new("chmod").args(["-R", "u+x"]).arg(dir)).map(drop)
+    })?;
     each(n, |i| {
         let mode = Mode::from_raw_mode(fs::metadata(work::leaf(other, i))?.mode());
         ensure!(mode.contains(Mode::XUSR), "the second mount shows the old mode");

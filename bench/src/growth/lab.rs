@@ -119,7 +119,13 @@ impl Lab {
     pub(super) fn confine(&mut self) -> Result<()> {
         self.unmount()?;
         let mut admin = self.cluster.admin_as("admin")?;
-        work::program(admin.args(["set", CLIENTS[0], "--subtree", &format!("/{}", work::TOP)]))
+        crate::program::run(admin.args([
+            "set",
+            CLIENTS[0],
+            "--subtree",
+            &format!("/{}", work::TOP),
+        ]))
+        .map(drop)
     }
 
     /// Measures work that grows with the size.

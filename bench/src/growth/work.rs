@@ -17,7 +17,7 @@ use rustix::io::Errno;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::fill::Noise;
-use crate::interrupt;
+use crate::{interrupt, program};
 
 /// The directory in the root in which the work is done.
 pub(super) const TOP: &str = "work";
@@ -32,14 +32,6 @@ pub(super) fn each(count: u64, mut step: impl FnMut(u64) -> Result<()>) -> Resul
         interrupt::check()?;
         step(number).with_context(|| format!("number {number}"))
     })
-}
-
-/// Runs a program, which has to succeed.
-pub(super) fn program(command: &mut Command) -> Result<()> {
-    let output = command.output().with_context(|| format!("cannot run {command:?}"))?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "{command:?} failed: {}", said.lines().next().unwrap_or(""));
-    Ok(())
 }
 
 /// Gives `count` ranges of a file a lock of this kind, and looks at each as another owner: the open
@@ -60,7 +52,7 @@ pub(super) fn set_ranges(file: &File, kind: c_int, count: u64) -> Result<()> {
 
 /// Removes `dir` with rm(1).
 pub(super) fn remove_tree(dir: &Path) -> Result<()> {
-    program(Command::new("rm").arg("-r").arg(dir))?;
+    program::run(Command::new("rm").arg("-r").arg(dir))?;
     ensure!(!dir.try_exists()?, "{} is still there", dir.display());
     Ok(())
 }

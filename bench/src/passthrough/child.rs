@@ -2,12 +2,14 @@
 
 use std::env;
 use std::fs;
+use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
+use bftfs_dev::wait_until;
 use rustix::mount::UnmountFlags;
 use rustix::process::{Pid, Signal};
 
@@ -15,8 +17,6 @@ use crate::target::Backing;
 
 /// Time limit for mounting and for unmounting.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// Interval between two checks.
-const POLL: Duration = Duration::from_millis(5);
 
 /// A running passthrough process; dropping it unmounts.
 #[derive(Debug)]
@@ -53,16 +53,12 @@ impl PassthroughChild {
     fn stop(&mut self) -> Result<()> {
         let pid = Pid::from_child(&self.child);
         rustix::process::kill_process(pid, Signal::TERM)?;
-        let deadline = Instant::now() + TIMEOUT;
-        while self.child.try_wait()?.is_none() {
-            if Instant::now() > deadline {
-                // Detach first: killing the server would leave a stale mount.
-                rustix::mount::unmount(&self.mount_point, UnmountFlags::DETACH)?;
-                self.child.kill()?;
-                self.child.wait()?;
-                bail!("it did not end within {TIMEOUT:?} and was killed");
-            }
-            thread::sleep(POLL);
+        if !wait_until(TIMEOUT, || !matches!(self.child.try_wait(), Ok(None))) {
+            // Detach first: killing the server would leave a stale mount.
+            rustix::mount::unmount(&self.mount_point, UnmountFlags::DETACH)?;
+            self.child.kill()?;
+            self.child.wait()?;
+            bail!("it did not end within {TIMEOUT:?} and was killed");
         }
         Ok(())
     }
@@ -70,7 +66,6 @@ impl PassthroughChild {
 
 /// Starts the process and waits until it is mounted.
 fn start(data: &Path, mount_point: &Path) -> Result<Child> {
-    use std::os::unix::process::CommandExt as _;
     let program = env::current_exe().context("cannot find this program")?;
     let mut child = Command::new(program)
         .args(["passthrough", "--die-with-parent"])
@@ -80,27 +75,14 @@ fn start(data: &Path, mount_point: &Path) -> Result<Child> {
         .process_group(0)
         .spawn()
         .context("cannot start the passthrough process")?;
-    let unmounted = device(data)?;
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        if let Some(status) = child.try_wait()? {
-            bail!("the passthrough process ended: {status}");
-        }
-        if device(mount_point).is_ok_and(|device| device != unmounted) {
-            return Ok(child);
-        }
-        if Instant::now() > deadline {
-            child.kill()?;
-            child.wait()?;
-            bail!("{} is not mounted after {TIMEOUT:?}", mount_point.display());
-        }
-        thread::sleep(POLL);
+    let unmounted = fs::metadata(data)?.dev();
+    let is_mounted = || fs::metadata(mount_point).is_ok_and(|it| it.dev() != unmounted);
+    wait_until(TIMEOUT, || is_mounted() || !matches!(child.try_wait(), Ok(None)));
+    if !is_mounted() {
+        child.kill()?;
+        bail!("{} is not mounted: {}", mount_point.display(), child.wait()?);
     }
-}
-
-fn device(path: &Path) -> Result<u64> {
-    use std::os::unix::fs::MetadataExt as _;
-    Ok(fs::metadata(path).with_context(|| format!("cannot stat {}", path.display()))?.dev())
+    Ok(child)
 }
 
 impl Backing for PassthroughChild {

@@ -6,21 +6,19 @@ use std::fs::{self, File};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, anyhow, bail};
 use bftfs_dev::wait_until;
 use rustix::process::{Pid, Signal};
 
-use crate::interrupt;
+use crate::program;
+use crate::wait::Wait;
 
-/// Time limit for a server to become ready.
+/// Time limit for a process to end after SIGKILL.
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// Time limit for a process to end after its descendants were killed.
 const KILL_TIMEOUT: Duration = Duration::from_secs(2);
-/// Interval between two checks.
-const POLL: Duration = Duration::from_millis(20);
 /// Number of log lines quoted after a failure.
 const LOG_LINES: usize = 3;
 
@@ -77,20 +75,11 @@ impl Daemon {
     /// # Errors
     /// If the process ends, is not ready in time, or the user interrupts the run.
     pub(super) fn wait(&mut self, what: &str, mut ready: impl FnMut() -> bool) -> Result<()> {
-        let deadline = Instant::now() + TIMEOUT;
-        while !ready() {
-            interrupt::check()?;
-            if let Some(status) = self.child.try_wait()? {
-                bail!("{what}: its process ended ({status}): {}", self.log_tail());
-            }
-            ensure!(
-                Instant::now() < deadline,
-                "{what}: not within {TIMEOUT:?}: {}",
-                self.log_tail()
-            );
-            thread::sleep(POLL);
-        }
-        Ok(())
+        let waited = Wait::SHORT.until("it is not ready", || {
+            let ended = self.child.try_wait()?;
+            ended.map_or_else(|| Ok(ready()), |status| bail!("its process ended ({status})"))
+        });
+        waited.map_err(|error| anyhow!("{what}: {error}: {}", self.log_tail()))
     }
 
     fn log_tail(&self) -> String {
@@ -156,21 +145,8 @@ fn process_tree(root: u32, parents: &BTreeMap<u32, u32>) -> Vec<u32> {
 ///
 /// # Errors
 /// If it cannot be run or fails.
-pub(super) fn run<S: AsRef<OsStr>>(program: &str, arguments: &[S]) -> Result<String> {
-    let output = Command::new(program)
-        .args(arguments)
-        .stdin(Stdio::null())
-        .output()
-        .with_context(|| format!("cannot run {program}"))?;
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
-    ensure!(
-        output.status.success(),
-        "{program} failed ({}): {} {}",
-        output.status,
-        text(&output.stdout),
-        text(&output.stderr)
-    );
-    Ok(text(&output.stdout))
+pub(super) fn run<S: AsRef<OsStr>>(name: &str, arguments: &[S]) -> Result<String> {
+    Ok(program::run(Command::new(name).args(arguments))?.trim().to_owned())
 }
 
 /// Creates the directory `name` in `dir`.
