@@ -1,16 +1,16 @@
 //! Columns that are mounts of development clusters on this machine, with several replicas or, as
 //! BFS-nr, with one.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::path::Path;
-use std::rc::Rc;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result};
 use bftfs_adversary::Role;
 use bftfs_dev::testbed::Testbed;
-use bftfs_dev::{DevCluster, Durability, Lie, MountGuard, MountMode, MountRequest, UpOptions};
+use bftfs_dev::{Durability, Lie, MountMode, UpOptions};
 use bftfs_proto::config::REPLICAS_MAX;
 
+use crate::deployment::{Deployment, Mount};
 use crate::guarantees::Guarantees;
 use crate::setting::Setting;
 use crate::target::{Backing, Counters};
@@ -71,11 +71,8 @@ const ACTIMEO: &str = "-actimeo";
 const ACTIMEO_OPTION: &str = "actimeo=60";
 /// Suffix of those with `-o async_write`, after [`ACTIMEO`].
 const ASYNC_WRITE: &str = "-async-write";
-/// The UDP port of the first cluster on a testbed, where all ports are free.
-pub(crate) const TESTBED_PORT: u16 = 4800;
 /// The clients of each cluster, one per kind of mount, and each also with the later suffixes.
-/// Mounts that shared a client would also receive some of each other's replies.
-pub(crate) const CLIENTS: [&str; 5] =
+const CLIENTS: [&str; 5] =
     ["strict", "relatime", "ro-lookup", "relatime-nocache", "ro-lookup-nocache"];
 /// The default number of replicas.
 pub(crate) const REPLICAS: u32 = 4;
@@ -197,9 +194,7 @@ impl ClusterColumn {
         format!("bftfs: {replicas}, {mode}, durability {durability}, cache={cache}")
             + &self.trouble_after(", one backup: ")
     }
-}
 
-impl ClusterColumn {
     /// Returns what may be lost and what may be stale.
     pub(crate) fn guarantees(self) -> Guarantees {
         let replicas = self.kind.replicas;
@@ -228,14 +223,6 @@ impl ClusterColumn {
     }
 }
 
-/// Fails unless the directory of `--old` has the programs of a cluster.
-pub(crate) fn check_old(old: &Path) -> Result<()> {
-    for name in ["bftfs-node", "bftfs-mount", "bftfs-certs"] {
-        ensure!(old.join(name).is_file(), "--old {}: it has no {name}", old.display());
-    }
-    Ok(())
-}
-
 /// Parses a number of replicas of the form 3f + 1.
 pub(crate) fn replicas(text: &str) -> Result<u32, String> {
     match text.parse() {
@@ -246,122 +233,77 @@ pub(crate) fn replicas(text: &str) -> Result<u32, String> {
     }
 }
 
-/// The running clusters.
-#[derive(Debug)]
-pub(crate) struct Clusters<'a> {
-    up: Vec<(Kind, Rc<DevCluster>)>,
-    testbed: Option<&'a Testbed>,
+impl Kind {
+    /// Starts such a cluster below `parent`, on `testbed` or else on the loopback interface.
+    fn start(self, testbed: Option<&Testbed>, parent: &Path) -> Result<Deployment> {
+        let suffixes = ["", ACTIMEO, ASYNC_WRITE, &[ACTIMEO, ASYNC_WRITE].concat()];
+        let clients = CLIENTS.iter().flat_map(|name| suffixes.map(|it| [name, it].concat()));
+        let (Self { replicas, durability, trouble }, last) = (self, self.replicas - 1);
+        let deployment = Deployment::start_on(testbed, parent, |mut options| {
+            if let Some(Trouble::Plays(role)) = trouble {
+                options.byzantine.insert(last, Lie { role: role.to_string(), on_signal: false });
+            }
+            UpOptions { replicas, durability, clients: clients.collect(), ..options }
+        })?;
+        if trouble == Some(Trouble::Down) {
+            deployment.cluster.kill(last)?;
+        }
+        Ok(deployment)
+    }
 }
 
-impl<'a> Clusters<'a> {
-    /// Clusters will run on `testbed`, or else on the loopback interface.
-    pub(crate) fn on(testbed: Option<&'a Testbed>) -> Self {
-        Self { up: Vec::new(), testbed }
-    }
+/// The clusters of columns, one of each kind.
+#[derive(Debug, Default)]
+pub(crate) struct Clusters(Vec<(Kind, Deployment)>);
 
-    /// Mounts the column on `dir/mnt`. Starts a cluster of its kind in `clusters` if none is
-    /// running.
+impl Clusters {
+    /// Mounts the column. Starts a cluster of its kind below `parent` if none is running.
     ///
     /// # Errors
     /// If the cluster cannot be started or mounted.
     pub(crate) fn mount(
         &mut self,
         column: ClusterColumn,
-        clusters: &Path,
-        dir: &Path,
+        testbed: Option<&Testbed>,
+        parent: &Path,
     ) -> Result<ClusterMount> {
-        let cluster = self.cluster(column.kind, clusters)?;
-        let point = dir.join("mnt");
-        fs::create_dir(&point).with_context(|| format!("cannot make {}", point.display()))?;
-        let client = Some([column.mode.name(), &column.cache_suffixes()].concat());
-        let mut options = MountRequest { client, ..MountRequest::new(&point, column.mode) };
-        for (is_set, option) in [
-            (!column.cached, "cache=none"),
-            (column.actimeo, ACTIMEO_OPTION),
-            (column.async_write, "async_write"),
-        ] {
-            if is_set {
-                options.extra.extend(["-o", option].map(str::to_owned));
-            }
-        }
-        let mount = Some(cluster.mount(&options)?);
-        Ok(ClusterMount { mount, options, replicas: cluster })
-    }
-
-    fn cluster(&mut self, kind: Kind, clusters: &Path) -> Result<Rc<DevCluster>> {
-        if let Some((_, cluster)) = self.up.iter().find(|(other, _)| *other == kind) {
-            return Ok(Rc::clone(cluster));
-        }
-        let dir = clusters.join(format!("cluster-{}", self.up.len()));
-        let suffixes = ["", ACTIMEO, ASYNC_WRITE, &[ACTIMEO, ASYNC_WRITE].concat()];
-        let mut options = UpOptions {
-            replicas: kind.replicas,
-            durability: kind.durability,
-            clients: CLIENTS
-                .iter()
-                .flat_map(|name| suffixes.iter().map(move |it| [*name, it].concat()))
-                .collect(),
-            ..UpOptions::new(&dir)
+        let deployment = match self.0.iter().find(|(kind, _)| *kind == column.kind) {
+            Some((_, running)) => running.share(),
+            None => self.0.push_mut((column.kind, column.kind.start(testbed, parent)?)).1.share(),
         };
-        let last = kind.replicas - 1;
-        if let Some(Trouble::Plays(role)) = kind.trouble {
-            options.byzantine.insert(last, Lie { role: role.to_string(), on_signal: false });
-        }
-        let cluster = Rc::new(match self.testbed {
-            Some(testbed) => {
-                options.port = TESTBED_PORT + u16::try_from(self.up.len())?;
-                DevCluster::up_on(&options, testbed)?
-            }
-            None => DevCluster::up(&options)?,
-        });
-        if kind.trouble == Some(Trouble::Down) {
-            cluster.kill(last)?;
-        }
-        self.up.push((kind, Rc::clone(&cluster)));
-        Ok(cluster)
+        let mut mount = ClusterMount { deployment, column };
+        mount.remount().map(|()| mount)
     }
 }
 
-/// A mount of a cluster.
+/// A mounted column.
 #[derive(Debug)]
 pub(crate) struct ClusterMount {
-    // Unmounted before the cluster is stopped.
-    mount: Option<MountGuard>,
-    options: MountRequest,
-    replicas: Rc<DevCluster>,
-}
-
-impl ClusterMount {
-    /// Returns the mount point.
-    pub(crate) fn point(&self) -> &Path {
-        &self.options.point
-    }
-
-    fn mounted(&self) -> Result<&MountGuard> {
-        self.mount.as_ref().context("it is no longer mounted")
-    }
+    pub deployment: Deployment,
+    column: ClusterColumn,
 }
 
 impl Backing for ClusterMount {
     fn pids(&self) -> Vec<u32> {
-        let mount = self.mount.as_ref().and_then(|mount| mount.process().pid());
-        self.replicas.pids().into_iter().chain(mount).collect()
+        self.deployment.pids()
     }
 
     fn counters(&self) -> Result<Option<Counters>> {
-        let mount = self.mounted()?.counters()?;
-        let messages = mount.messages_sent + self.replicas.messages_sent();
-        let operations = mount.operations().context("the mount counts no operations")?;
-        let ordered = mount.other["operations"]["ordered"].as_u64().context("it is a count")?;
+        let mount = self.deployment.mounts().first().context("it is not mounted")?.counters()?;
+        let messages = mount.messages_sent + self.deployment.cluster.messages_sent();
+        let counts = mount.operations().zip(mount.ordered());
+        let (operations, ordered) = counts.context("the mount counts no operations")?;
         Ok(Some(Counters { messages, operations, ordered }))
     }
 
     fn remount(&mut self) -> Result<()> {
-        if let Some(mount) = self.mount.take() {
-            mount.unmount()?;
-        }
-        self.mount = Some(self.replicas.mount(&self.options)?);
-        Ok(())
+        let ClusterColumn { mode, cached, actimeo, async_write, .. } = self.column;
+        let options =
+            [(!cached, "cache=none"), (actimeo, ACTIMEO_OPTION), (async_write, "async_write")];
+        let options = options.into_iter().filter(|(is_set, _)| *is_set);
+        let arguments = &Vec::from_iter(options.flat_map(|(_, option)| ["-o", option]));
+        let client = [mode.name(), &self.column.cache_suffixes()].concat();
+        self.deployment.remount(Mount { mode, arguments, ..Mount::by(&client) }).map(drop)
     }
 
     fn make_durable(&self, dir: &Path) -> Result<bool> {
@@ -370,8 +312,8 @@ impl Backing for ClusterMount {
         Ok(true)
     }
 
-    fn replicas(&self) -> Option<Rc<DevCluster>> {
-        Some(Rc::clone(&self.replicas))
+    fn deployment(&self) -> Option<&Deployment> {
+        Some(&self.deployment)
     }
 }
 

@@ -200,8 +200,12 @@ pub(crate) fn set_up_with(chosen: &Chosen, link: Option<Link>) -> Result<Setup> 
     let columns = chosen.all();
     let wanted: Vec<_> = columns.iter().filter_map(Column::peer).collect();
     let testbed = link.map(|link| start_testbed(&columns, dir.path(), link)).transpose()?;
-    let clusters = Clusters::on(testbed.as_ref());
-    let mut servers = SharedServers { clusters, peers: Peers::prepare(&wanted, dir.path()) };
+    let mut servers = Servers {
+        clusters: Clusters::default(),
+        testbed: testbed.as_ref(),
+        parent: &chosen.paths.dir,
+        peers: Peers::prepare(&wanted, dir.path()),
+    };
     let mut targets = Vec::new();
     let mut notes = serde_json::Map::new();
     let (mut missing, mut declared) = (BTreeMap::new(), BTreeMap::new());
@@ -270,9 +274,12 @@ fn check_names(targets: &[Target]) -> Result<()> {
     Ok(())
 }
 
-/// Servers that several columns share.
-struct SharedServers<'a> {
-    clusters: Clusters<'a>,
+/// What columns run on.
+struct Servers<'a> {
+    clusters: Clusters,
+    testbed: Option<&'a Testbed>,
+    /// The parent of the clusters' directories.
+    parent: &'a Path,
     peers: Peers,
 }
 
@@ -280,7 +287,7 @@ struct SharedServers<'a> {
 fn set_up_column(
     column: &Column,
     dir: &Path,
-    servers: &mut SharedServers<'_>,
+    servers: &mut Servers<'_>,
 ) -> Result<(Target, String)> {
     let name = column.name();
     let column_dir = dir.join(&name);
@@ -302,10 +309,10 @@ fn set_up_column(
         Column::Cluster(column) => {
             let mount = servers
                 .clusters
-                .mount(*column, dir, &column_dir)
+                .mount(*column, servers.testbed, servers.parent)
                 .with_context(|| format!("column {name}: cannot mount a cluster"))?;
             let note = format!("{}, journals on {}", column.describe(), file_system(dir));
-            let dir = mount.point().to_owned();
+            let dir = mount.deployment.point().to_owned();
             Ok((Target { name, dir, backing: Box::new(mount) }, note))
         }
         Column::Peer(peer) => {

@@ -6,13 +6,14 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use bftfs_config::input::TimeKind;
-use bftfs_dev::say;
-use bftfs_dev::testbed::{Link, REPLICA_HOSTS};
+use bftfs_dev::testbed::{Isolation, Link, REPLICA_HOSTS, Testbed};
+use bftfs_dev::{UpOptions, say};
 use clap::{Args, ValueEnum, value_parser};
 use serde::Serialize;
 use serde_json::json;
 
 use crate::bytes::Bytes;
+use crate::deployment::Deployment;
 use crate::free_space::FreeSpace;
 use crate::{links, machine, output};
 
@@ -116,6 +117,24 @@ impl Options {
         (self.only.is_empty() && is_usual) || self.only.contains(&part)
     }
 
+    /// Starts a testbed with the chosen links in `dir`.
+    fn testbed(&self, dir: &Path) -> Result<Testbed> {
+        let link = Link { delay: self.delay, rate: Some(self.rate), cut: false };
+        Testbed::start_with(&dir.join("testbed"), link, Isolation::Network)
+    }
+
+    /// Starts a cluster with these clients, and with the `programs` of a folder if one is given.
+    fn deploy(
+        &self,
+        testbed: Option<&Testbed>,
+        clients: impl IntoIterator<Item = impl Into<String>>,
+        programs: Option<&Path>,
+    ) -> Result<Deployment> {
+        let clients = clients.into_iter().map(Into::into).collect();
+        let programs = programs.map(Path::to_owned);
+        Deployment::start_on(testbed, &self.paths.dir, |it| UpOptions { clients, programs, ..it })
+    }
+
     /// Estimates the bytes that the chosen parts write on the testbed.
     fn disk_bytes(&self) -> u64 {
         let rounds = u64::from(self.rounds);
@@ -165,10 +184,10 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     }
     on_testbed(options, &path, &mut report)?;
     if options.has(Part::Mounts) {
-        let [default, async_write] = mounts::drops(options, &path)?;
+        let [default, async_write] = mounts::drops(options)?;
         report["drops"] = json!(default);
         report["drops_async_write"] = json!(async_write);
-        report["idle"] = json!(mounts::idle(options, &path)?);
+        report["idle"] = json!(mounts::idle(options)?);
     }
     say(format_args!("{} rounds, {}", options.rounds, machine::pinning()));
     options.paths.write(&report)
@@ -187,8 +206,7 @@ fn on_testbed(options: &Options, dir: &Path, report: &mut serde_json::Value) -> 
     if parts.is_empty() {
         return Ok(());
     }
-    let link = Link { delay: options.delay, rate: Some(options.rate), cut: false };
-    let mut site = Site::start(dir, link)?;
+    let mut site = Site::start(options, dir)?;
     for (part, plan) in parts {
         let loss = if part == Part::Large { options.loss } else { 0 };
         site.set_loss(loss)?;

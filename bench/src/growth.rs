@@ -18,7 +18,7 @@ mod report;
 mod work;
 
 use dimensions::{DIMENSIONS, Dimension};
-use lab::Lab;
+use lab::Trial;
 use report::Growth;
 
 /// The larger size as a multiple of the smaller one.
@@ -114,9 +114,9 @@ fn measure(dimension: &Dimension, options: &Options, progress: &Progress) -> Res
         let label = format!("{}: {size} {}", dimension.name, dimension.unit);
         progress.begin(&label);
         let start = Instant::now();
-        let phases = Lab::start(&options.paths.dir, options.scale).and_then(|mut lab| {
-            (dimension.run)(&mut lab, size)?;
-            lab.finish()
+        let phases = Trial::start(&options.paths.dir, options.scale).and_then(|mut trial| {
+            (dimension.run)(&mut trial, size)?;
+            trial.finish()
         });
         let done = format!("{label}: {:.1} s", start.elapsed().as_secs_f64());
         phases.context(label).inspect(|_| progress.end(&done))

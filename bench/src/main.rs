@@ -13,12 +13,15 @@ use std::sync::LazyLock;
 
 use anyhow::Result;
 use bftfs_dev::harness::{
-    bytes, fill, free_space, interrupt, local_disk, machine, output, program, progress, stats, wait,
+    bytes, deployment, fill, free_space, interrupt, local_disk, machine, output, program, progress,
+    stats, wait,
 };
 use clap::{Parser, Subcommand};
 
 mod andrew;
 mod caches;
+#[cfg(feature = "full")]
+mod checkpoint;
 mod clusters;
 mod columns;
 #[cfg(feature = "full")]

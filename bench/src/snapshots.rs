@@ -3,7 +3,6 @@
 use std::path::PathBuf;
 
 use anyhow::Result;
-use bftfs_dev::{Durability, MountMode};
 use bftfs_fs::Operation;
 use bftfs_fs::history::{HistoryChange, MANUAL_MAX, SCHEDULED_MAX};
 use clap::{Args, ValueEnum};
@@ -11,7 +10,6 @@ use serde::Serialize;
 
 use crate::figure::{self, up_to};
 use crate::output;
-use crate::store::testbed::Plan;
 
 mod mounts;
 mod service;
@@ -30,8 +28,8 @@ pub(crate) struct Options {
     /// The parts to measure; all by default
     #[arg(long, value_name = "PART,PART", value_delimiter = ',')]
     only: Vec<Part>,
-    /// Folder with a bftfs-node of the last release; its bftfs-mount is used if it has one.
-    /// Without this, the base is a cluster of this release without snapshots
+    /// Folder with the programs of the last release. Without this, the base
+    /// is a cluster of this release without snapshots
     #[arg(long, value_name = "DIR")]
     old: Option<PathBuf>,
     /// Interleaved runs of Andrew and tar; shorter measurements have ten times as many
@@ -77,11 +75,6 @@ impl Options {
 
     fn short_runs(&self) -> usize {
         10 * self.runs
-    }
-
-    fn plan(&self, replicas: u32) -> Plan {
-        let (durability, mode) = (Durability::default(), MountMode::default());
-        Plan { parent: self.paths.dir.clone(), replicas, durability, mode }
     }
 }
 

@@ -6,25 +6,24 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
-use bftfs_dev::{Durability, MountMode, say};
+use bftfs_dev::{Durability, MountMode, UpOptions, say};
 use clap::Args;
 use serde::Serialize;
 use serde_json::json;
 
 use crate::bytes::{self, Bytes};
+use crate::checkpoint::{self, WATCHED};
+use crate::deployment::{Deployment, Mount};
 use crate::figure::up_to;
 use crate::fill::{self, CHUNK_BYTES, Noise};
 use crate::free_space::FreeSpace;
 use crate::stats::Summary;
+use crate::store::client::Client;
 use crate::{interrupt, local_disk, machine, output, procstat};
 
 pub(crate) mod client;
 mod files;
 pub(crate) mod scale;
-pub(crate) mod testbed;
-
-use client::Client;
-use testbed::{Plan, Testbed};
 
 /// Size of a small file and of an overwrite.
 const SMALL_BYTES: usize = 4096;
@@ -104,14 +103,18 @@ pub(crate) fn run(options: &Options) -> Result<()> {
 
 fn measure(options: &Options) -> Result<Vec<Case>> {
     let Options { rounds, small_files, amplified_bytes: large, overwrites, .. } = *options;
-    let (parent, mode) = (options.paths.dir.clone(), MountMode::default());
-    let testbed = Testbed::new(&Plan { parent, replicas: 1, durability: DURABILITY, mode })?;
-    let (client, point) = (testbed.client()?, testbed.point());
-    let meter = Meter { testbed: &testbed, client: &client, rounds };
+    let mut deployment = Deployment::start(&options.paths.dir, |defaults| UpOptions {
+        replicas: 1,
+        durability: DURABILITY,
+        ..defaults
+    })?;
+    deployment.mount(Mount::on("mnt"))?;
+    let (client, point) = (Client::connect(&deployment)?, deployment.point());
+    let meter = Meter { deployment: &deployment, client: &client, rounds };
     // The journal creates its segments only once and then reuses them.
     eprintln!("warming up");
     write_large(&point.join("warm-up"), large, u64::MAX)?;
-    testbed.settle(&client)?;
+    checkpoint::settle(&deployment, &client)?;
     fs::remove_file(point.join("warm-up"))?;
 
     let flush = "only the flush".to_owned();
@@ -156,7 +159,7 @@ fn table(cases: &[Case]) -> comfy_table::Table {
 }
 
 struct Meter<'a> {
-    testbed: &'a Testbed,
+    deployment: &'a Deployment,
     client: &'a Client,
     rounds: u64,
 }
@@ -171,7 +174,7 @@ impl Meter<'_> {
     ) -> Result<Case> {
         let (mut replica, mut disk) = (Vec::new(), Vec::new());
         for round in 0..self.rounds {
-            self.testbed.space().check()?;
+            self.deployment.space().check()?;
             let before = self.written()?;
             work(round).with_context(|| what.clone())?;
             let after = self.written()?;
@@ -187,10 +190,10 @@ impl Meter<'_> {
     /// Waits until everything is in the store and on the disk. Returns the bytes that the replica
     /// and the disk have written since they started.
     fn written(&self) -> Result<(u64, Option<u64>)> {
-        self.testbed.settle(self.client)?;
+        checkpoint::settle(self.deployment, self.client)?;
         rustix::fs::sync();
-        let replica = procstat::written(self.testbed.pid()?)?;
-        Ok((replica, procstat::disk_written(self.testbed.cluster().dir())))
+        let replica = procstat::written(self.deployment.pid(WATCHED)?)?;
+        Ok((replica, procstat::disk_written(self.deployment.cluster.dir())))
     }
 }
 

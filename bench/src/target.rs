@@ -3,13 +3,12 @@
 use std::fmt;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use bftfs_dev::DevCluster;
 use serde::Serialize;
 
+use crate::deployment::Deployment;
 use crate::{local_disk, procstat};
 
 /// The file system behind a target, as far as benchmarks need to know it.
@@ -48,7 +47,7 @@ pub(crate) trait Backing: fmt::Debug {
     }
 
     /// Returns the replicas of bftfs behind the mount, if there are any.
-    fn replicas(&self) -> Option<Rc<DevCluster>> {
+    fn deployment(&self) -> Option<&Deployment> {
         None
     }
 }

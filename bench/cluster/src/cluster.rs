@@ -13,7 +13,6 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail, ensure};
 use bftfs_config::Durability;
 use serde::{Deserialize, Serialize};
-use tempfile::TempDir;
 
 use crate::binaries::command;
 use crate::interrupt;
@@ -21,7 +20,7 @@ use crate::mount::{self, MountGuard, MountRequest};
 use crate::ports::free_ports;
 use crate::process::{Daemon, POLL};
 use crate::status::{self, Counters};
-use crate::testbed::{HostReport, REPLICA_HOSTS, Testbed, in_network};
+use crate::testbed::{HostReport, MOUNTS_HOST, REPLICA_HOSTS, Testbed, in_network};
 
 /// Time that all replicas have to answer after they were started.
 const START_PATIENCE: Duration = Duration::from_secs(60);
@@ -117,8 +116,6 @@ pub struct DevCluster {
     replicas: u32,
     settings: Settings,
     owned: bool,
-    /// Removed after the cluster has stopped.
-    temporary: Option<TempDir>,
 }
 
 impl DevCluster {
@@ -142,7 +139,7 @@ impl DevCluster {
             replicas <= REPLICA_HOSTS,
             "the testbed has hosts for {REPLICA_HOSTS} replicas, not for {replicas}"
         );
-        let names = (0..replicas).map(|id| format!("replica-{id}")).chain(["alice".to_owned()]);
+        let names = (0..replicas).map(|id| format!("replica-{id}")).chain([MOUNTS_HOST.to_owned()]);
         Self::up_on_hosts(options, names.map(|name| testbed.host(&name)).collect::<Result<_>>()?)
     }
 
@@ -168,8 +165,7 @@ impl DevCluster {
         };
         fs::write(dir.join("dev.json"), serde_json::to_vec_pretty(&settings)?)?;
         interrupt::own(&dir, stop_all);
-        let cluster =
-            Self { dir, replicas: options.replicas, settings, owned: true, temporary: None };
+        let cluster = Self { dir, replicas: options.replicas, settings, owned: true };
         for id in 0..cluster.replicas {
             cluster.install(id, options.programs.as_deref())?;
             if new {
@@ -192,7 +188,7 @@ impl DevCluster {
             .with_context(|| format!("cannot understand {}", dir.join("dev.json").display()))?;
         let dir = fs::canonicalize(dir)?;
         let replicas = u32::try_from(read_cluster_file(&dir)?.replica.len())?;
-        Ok(Self { dir, replicas, settings, owned: false, temporary: None })
+        Ok(Self { dir, replicas, settings, owned: false })
     }
 
     /// Keeps the processes running after this is dropped; [`open`](Self::open) finds them again.
@@ -494,7 +490,7 @@ fn make_certificates(dir: &Path, options: &UpOptions, hosts: &[HostReport]) -> R
 mod tests {
     use super::*;
 
-    fn made(replicas: u32, durability: &str) -> TempDir {
+    fn made(replicas: u32, durability: &str) -> tempfile::TempDir {
         let dir = tempfile::tempdir().expect("a folder");
         let file = format!(
             "durability = \"{durability}\"\n{}",

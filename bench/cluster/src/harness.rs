@@ -1,6 +1,7 @@
-//! What benchmarks and test suites share: data to write, progress, and reports.
+//! What benchmarks and test suites share: a cluster, data to write, progress, and reports.
 
 pub mod bytes;
+pub mod deployment;
 pub mod fill;
 pub mod free_space;
 pub mod interrupt;

@@ -60,8 +60,13 @@ impl Counters {
     /// The operations that the replicas executed for a mount, ordered or as fast reads.
     #[must_use]
     pub fn operations(&self) -> Option<u64> {
-        let count = |how| self.other.get("operations")?.get(how)?.as_u64();
-        Some(count("ordered")? + count("reads")?)
+        Some(self.ordered()? + self.other.get("operations")?.get("reads")?.as_u64()?)
+    }
+
+    /// Those of them that were ordered.
+    #[must_use]
+    pub fn ordered(&self) -> Option<u64> {
+        self.other.get("operations")?.get("ordered")?.as_u64()
     }
 }
 

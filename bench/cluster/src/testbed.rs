@@ -52,6 +52,8 @@ const HOSTS: [(&str, Ipv4Addr); 9] = [
 ];
 /// The hosts that are meant for replicas: the first ones.
 pub const REPLICA_HOSTS: u32 = 4;
+/// The host on which a [`DevCluster`](crate::DevCluster) has its mounts.
+pub const MOUNTS_HOST: &str = "alice";
 /// The socket for requests, in the testbed's directory.
 const SOCKET: &str = "switch.sock";
 /// Time that each host has to start. They start one after the other.

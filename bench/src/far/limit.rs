@@ -75,9 +75,10 @@ impl Shell {
         time(limit, wait, || _ = kill_process_group(group, Signal::TERM))
     }
 
-    /// As [`time`](Self::time), without a limit.
-    pub(super) fn run(&self, dir: &Path, script: &str) -> Result<()> {
-        self.time(dir, script, Duration::MAX).map(drop)
+    /// As [`time`](Self::time), but it is an error to reach the limit.
+    pub(super) fn run(&self, dir: &Path, script: &str, limit: Duration) -> Result<()> {
+        let time = self.time(dir, script, limit)?;
+        time.map(drop).with_context(|| format!("it takes over {limit:?}; raise --limit"))
     }
 }
 
@@ -88,8 +89,11 @@ mod tests {
     #[test]
     fn a_script_succeeds_fails_or_is_ended() {
         let (shell, dir) = (Shell(vec![("WORD", "yes".into())]), Path::new("/"));
-        shell.run(dir, "test $WORD$PWD = yes/").expect("it has its variables and its directory");
-        let error = shell.run(dir, "echo $WORD; false; true").expect_err("a command fails");
+        shell
+            .run(dir, "test $WORD$PWD = yes/", Duration::MAX)
+            .expect("it has its variables and its directory");
+        let error =
+            shell.run(dir, "echo $WORD; false; true", Duration::MAX).expect_err("a command fails");
         assert!(error.to_string().ends_with("\nyes"), "{error}");
         assert_eq!(shell.time(dir, "sleep 600 | cat", POLL).expect("that is no error"), None);
     }

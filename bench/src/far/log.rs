@@ -24,8 +24,8 @@ pub(super) fn measure(options: &Options, dir: &Path) -> Result<Vec<Figure>> {
     let figures = compare_quantities(["log, fsync"], quantities, &names, rounds, |round, case| {
         let lines = (round as u64 * size.0..).flat_map(|number| line(number).into_bytes());
         let text = Vec::from_iter(lines.take(size.0.try_into()?));
-        let mounts = &cases[case].mounts;
-        let [writer, reader] = [0, 1].map(|at| mounts[at].point().join(round.to_string()));
+        let mounts = cases[case].mounts();
+        let [writer, reader] = retained::paths(&cases[case], &round.to_string());
         fs::create_dir(&writer)?;
         let mut file = File::create_new(writer.join("log"))?;
         let (before, start) = (mounts[0].counters()?.bytes_sent, Instant::now());

@@ -8,13 +8,13 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use bftfs_dev::{DevCluster, MountGuard, MountMode, MountRequest, UpOptions, say};
+use bftfs_dev::{MountGuard, say};
 use serde::Serialize;
 
 use super::Options;
 use super::limit::POLL;
 use super::tcp::join;
-use crate::free_space::FreeSpace;
+use crate::deployment::{Deployment, Mount};
 use crate::progress::Progress;
 use crate::stats::median;
 use crate::{bytes, interrupt, output, procstat};
@@ -27,25 +27,18 @@ const FILE_BYTES: usize = 2000;
 const KINDS: [(&str, Option<&str>); 2] =
     [("default", None), ("async_write", Some("-oasync_write"))];
 
-/// Starts a cluster in `dir` with a client for each mount: mounts that shared a client would also
-/// receive some of each other's replies.
-fn start(dir: &Path, mounts: u16) -> Result<DevCluster> {
-    let clients = (0..mounts).map(client).collect();
-    DevCluster::up(&UpOptions { clients, ..UpOptions::new(dir) })
-}
-
 fn client(number: u16) -> String {
     format!("user{number}")
 }
 
-fn mount(cluster: &DevCluster, number: u16, option: Option<&str>) -> Result<MountGuard> {
-    interrupt::check()?;
-    FreeSpace::of(cluster.dir()).check()?;
-    let point = cluster.dir().join(format!("mnt-{number}"));
-    fs::create_dir_all(&point)?;
-    let request = MountRequest::new(&point, MountMode::default());
-    let extra = option.into_iter().map(String::from).collect();
-    cluster.mount(&MountRequest { client: Some(client(number)), extra, ..request })
+/// Replaces the mounts by `count` fresh ones, each a client of its own.
+fn remount(deployment: &mut Deployment, count: u16, option: Option<&str>) -> Result<()> {
+    deployment.unmount()?;
+    (0..count).try_for_each(|number| {
+        deployment.space().check()?;
+        let client = client(number);
+        deployment.mount(Mount { arguments: option.as_slice(), ..Mount::by(&client) }).map(drop)
+    })
 }
 
 fn contents(name: &str) -> Vec<u8> {
@@ -78,8 +71,9 @@ pub(super) struct Dropped {
 ///
 /// # Errors
 /// If a call fails, or a file is missing or differs.
-pub(super) fn drops(options: &Options, dir: &Path) -> Result<[BTreeMap<u16, Vec<Dropped>>; 2]> {
-    let cluster = start(&dir.join("drops"), options.mounts.iter().copied().max().unwrap_or(1))?;
+pub(super) fn drops(options: &Options) -> Result<[BTreeMap<u16, Vec<Dropped>>; 2]> {
+    let most = options.mounts.iter().copied().max().unwrap_or(1);
+    let mut deployment = options.deploy(None, (0..most).map(client), None)?;
     let cases = Vec::from_iter(options.mounts.iter().flat_map(|count| [(*count, 0), (*count, 1)]));
     let (rounds, time) = (usize::from(options.rounds), Duration::from_secs(options.seconds.into()));
     let progress = Progress::new(rounds * cases.len());
@@ -90,7 +84,8 @@ pub(super) fn drops(options: &Options, dir: &Path) -> Result<[BTreeMap<u16, Vec<
             let (name, option) = KINDS[kind];
             let label = format!("mounts {}/{rounds}: {count} in one directory, {name}", round + 1);
             progress.begin(&label);
-            let dropped = drop_together(&cluster, count, option, &format!("{round}-{turn}"), time);
+            let dropped =
+                drop_together(&mut deployment, count, option, &format!("{round}-{turn}"), time);
             let dropped = dropped.with_context(|| label.clone())?;
             progress.end(&format!("{label}: {} files", dropped.files));
             results[kind].entry(count).or_default().push(dropped);
@@ -111,36 +106,31 @@ pub(super) fn drops(options: &Options, dir: &Path) -> Result<[BTreeMap<u16, Vec<
 
 /// Has `count` fresh mounts put files into the new directory `name`, and compares them on another.
 fn drop_together(
-    cluster: &DevCluster,
+    deployment: &mut Deployment,
     count: u16,
     option: Option<&str>,
     name: &str,
     time: Duration,
 ) -> Result<Dropped> {
-    let mounts = (0..count).map(|it| mount(cluster, it, option)).collect::<Result<Vec<_>>>()?;
-    fs::create_dir(mounts[0].point().join(name))?;
-    let operations = || -> Result<u64> {
-        let of = |it: &MountGuard| it.counters()?.operations().context("a mount counts nothing");
-        mounts.iter().map(of).sum()
-    };
-    let (before, start) = (operations()?, Instant::now());
+    remount(deployment, count, option)?;
+    fs::create_dir(deployment.point().join(name))?;
+    let (before, start) = (deployment.operations()?, Instant::now());
     let names = thread::scope(|scope| {
         let spawn = |(number, mount): (usize, &MountGuard)| {
             let dir = mount.point().join(name);
             scope.spawn(move || drop_files(&dir, number, start + time))
         };
-        let threads: Vec<_> = mounts.iter().enumerate().map(spawn).collect();
+        let threads: Vec<_> = deployment.mounts().iter().enumerate().map(spawn).collect();
         threads.into_iter().map(join).collect::<Result<Vec<_>>>()
     });
     let (seconds, names) = (start.elapsed().as_secs_f64(), names?.concat());
-    let dropped = Dropped { files: names.len(), seconds, operations: operations()? - before };
-    mounts.into_iter().try_for_each(MountGuard::unmount)?;
-    let reader = mount(cluster, 0, None)?;
-    let dir = reader.point().join(name);
+    let operations = deployment.operations()? - before;
+    remount(deployment, 1, None)?;
+    let dir = deployment.point().join(name);
     let there = fs::read_dir(&dir)?.count();
     ensure!(there == names.len(), "{} files were written, but {there} are there", names.len());
     names.iter().try_for_each(|name| compare(&dir, name))?;
-    Ok(dropped)
+    Ok(Dropped { files: names.len(), seconds, operations })
 }
 
 /// Puts files into `dir` until `end`, each under a temporary name first. Returns their names.
@@ -176,10 +166,10 @@ pub(super) struct Idle {
 ///
 /// # Errors
 /// If a mount fails, or the replica ends.
-pub(super) fn idle(options: &Options, dir: &Path) -> Result<BTreeMap<u16, Vec<Idle>>> {
+pub(super) fn idle(options: &Options) -> Result<BTreeMap<u16, Vec<Idle>>> {
     const NAME: &str = "shared";
-    let cluster = start(&dir.join("idle"), options.sessions)?;
-    let pid = cluster.replica(0)?.pid().context("replica 0 has ended")?;
+    let mut deployment = options.deploy(None, (0..options.sessions).map(client), None)?;
+    let pid = deployment.pid(0)?;
     let progress = Progress::new(2 * usize::from(options.rounds));
     let watch = |sessions: u16| {
         let round = |round| {
@@ -191,12 +181,10 @@ pub(super) fn idle(options: &Options, dir: &Path) -> Result<BTreeMap<u16, Vec<Id
     };
     let without = watch(0)?;
     progress.begin(&format!("mounting {} times", options.sessions));
-    let writer = mount(&cluster, 0, None)?;
-    fs::write(writer.point().join(NAME), contents(NAME))?;
-    writer.unmount()?;
-    let mounts = (0..options.sessions).map(|number| mount(&cluster, number, None));
-    let mounts = mounts.collect::<Result<Vec<_>>>()?;
-    let read = || mounts.iter().try_for_each(|mount| compare(mount.point(), NAME));
+    remount(&mut deployment, 1, None)?;
+    fs::write(deployment.point().join(NAME), contents(NAME))?;
+    remount(&mut deployment, options.sessions, None)?;
+    let read = || deployment.mounts().iter().try_for_each(|mount| compare(mount.point(), NAME));
     read()?;
     let results = BTreeMap::from([without, watch(options.sessions)?]);
     read().context("a mount did not survive being idle")?;

@@ -2,17 +2,15 @@
 //! `-o async_append`.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
-use bftfs_dev::testbed::{Isolation, Link, Testbed, in_network};
-use bftfs_dev::{DevCluster, MountGuard, MountMode, MountRequest, UpOptions};
+use anyhow::{Context as _, Result};
+use bftfs_dev::testbed::Testbed;
 
 use super::Options;
 use super::limit::Shell;
-use super::site::MOUNTS_HOST;
-use crate::clusters::{TESTBED_PORT, check_old};
+use crate::deployment::{Deployment, Mount};
 use crate::figure::{self, Figure, compare_quantities, timed};
 
 const QUANTITIES: [&str; 3] = ["wall seconds", "CPU seconds", "ordered operations"];
@@ -62,13 +60,6 @@ const STEPS: [[&str; 3]; 5] = [
     ],
 ];
 
-/// A cluster with the retained directory `audit`.
-pub(super) struct Case {
-    /// Those of [`CLIENTS`]. They end before the cluster.
-    pub mounts: Vec<MountGuard>,
-    cluster: DevCluster,
-}
-
 /// Measures all cases on a testbed in `dir`, and prints their table.
 pub(super) fn measure(options: &Options, dir: &Path) -> Result<Vec<Figure>> {
     let dir = dir.join("retained");
@@ -78,78 +69,60 @@ pub(super) fn measure(options: &Options, dir: &Path) -> Result<Vec<Figure>> {
     let (steps, rounds) = (STEPS.map(|[name, ..]| name), options.rounds.into());
     let figures = compare_quantities(steps, QUANTITIES, &names, rounds, |round, case| {
         eprintln!("retained {}/{rounds} {}", round + 1, names[case]);
-        cases[case].turn(round, &dir, options.limit)
+        turn(&cases[case], round, &dir, options.limit)
     })?;
     let trip = 2 * options.delay;
     figure::print(&figures, &format!("Round trip {trip:?}. CPU time is of replicas and mounts."));
     Ok(figures)
 }
 
-/// Starts a testbed in `dir`, and on it a case for each name, folder of programs and mount option.
+/// Starts a testbed in `dir`, and on it a cluster for each name, folder of programs and mount
+/// option. Each has the retained directory `audit`, and the mounts of [`CLIENTS`].
 pub(super) fn start<'a>(
     options: &Options,
     dir: &Path,
     wanted: impl IntoIterator<Item = (&'a str, Option<&'a Path>, Option<&'a str>)>,
-) -> Result<(Testbed, Vec<String>, Vec<Case>)> {
-    options.old.as_deref().map_or(Ok(()), check_old)?;
-    let link = Link { delay: options.delay, rate: Some(options.rate), cut: false };
-    let testbed = Testbed::start_with(&dir.join("testbed"), link, Isolation::Network)?;
+) -> Result<(Testbed, Vec<String>, Vec<Deployment>)> {
+    let testbed = options.testbed(dir)?;
     let (mut names, mut cases) = (Vec::new(), Vec::new());
-    for ((name, programs, option), port) in wanted.into_iter().zip(TESTBED_PORT..) {
+    for (name, programs, option) in wanted {
         eprintln!("setting up {name}");
-        let (clients, programs) = (CLIENTS.map(String::from).into(), programs.map(Path::to_owned));
-        let up = UpOptions { clients, port, programs, ..UpOptions::new(&dir.join(name).join("c")) };
-        cases.push(Case::start(&testbed, &up, option).with_context(|| name.to_owned())?);
+        let mut case = options.deploy(Some(&testbed), CLIENTS, programs)?;
+        case.admin(&["retain", "audit", "--for", "1d", "--append-only=false"])?;
+        for client in CLIENTS {
+            case.mount(Mount { arguments: option.as_slice(), ..Mount::by(client) })?;
+        }
+        cases.push(case);
         names.push(name.to_owned());
     }
     Ok((testbed, names, cases))
 }
 
-impl Case {
-    fn start(testbed: &Testbed, up: &UpOptions, option: Option<&str>) -> Result<Self> {
-        let cluster = DevCluster::up_on(up, testbed)?;
-        let mut admin = cluster.admin_as("admin")?;
-        admin.args(["retain", "audit", "--for", "1d", "--append-only=false"]);
-        let output = in_network(Some(testbed.host(MOUNTS_HOST)?.pid), admin).output()?;
-        let said = String::from_utf8_lossy(&output.stderr);
-        ensure!(output.status.success(), "cannot retain a directory: {}", said.trim());
-        let mount = |client: &str| {
-            let mut request = cluster.mount_request(client, MountMode::default())?;
-            request.extra.extend(option.map(String::from));
-            let (client, programs) = (Some(client.to_owned()), up.programs.clone());
-            cluster.mount(&MountRequest { client, programs, ..request })
-        };
-        Ok(Self { mounts: CLIENTS.into_iter().map(mount).collect::<Result<_>>()?, cluster })
-    }
+/// Returns the paths of `name` on the writer's mount and on the reader's.
+pub(super) fn paths(case: &Deployment, name: &str) -> [PathBuf; 2] {
+    [0, 1].map(|at| case.mounts()[at].point().join(name))
+}
 
-    /// Returns the [`QUANTITIES`] of each step, for one of its units.
-    fn turn(&self, round: usize, source: &Path, limit: Duration) -> Result<Vec<[f64; 3]>> {
-        let [writer, reader] =
-            [0, 1].map(|at| self.mounts[at].point().join(format!("audit/{round}")));
-        let shell = Shell(vec![("SOURCE", source.into()), ("READER", reader.clone().into())]);
-        let run = |dir: &Path, script: &str| {
-            let time = shell.time(dir, &[FUNCTIONS, script].concat(), limit)?;
-            time.map(drop).with_context(|| format!("it takes over {limit:?}; raise --limit"))
-        };
-        run(source, SOURCE)?;
-        fs::create_dir(&writer)?;
-        run(&writer, "mkdir {1..16}; : >alone >followed")?;
-        let mut pids = self.cluster.pids();
-        pids.extend(self.mounts.iter().filter_map(|mount| mount.process().pid()));
-        let measure = |[name, script, check]: [&'static str; 3]| {
-            let before = self.ordered()?;
-            let [wall, cpu] = timed(&pids, || run(&writer, script)).context(name)?;
-            let ordered = self.ordered()? - before;
-            run(&reader, check).context(name)?;
-            let units: f64 = fs::read_to_string(source.join("units"))?.trim().parse()?;
-            Ok([wall, cpu, ordered].map(|total| total / units))
-        };
-        STEPS.into_iter().map(measure).collect()
-    }
+/// Returns the ordered operations of the writer so far.
+pub(super) fn ordered(case: &Deployment) -> Result<f64> {
+    Ok(case.mounts()[0].counters()?.ordered().context("the mount counts no operations")? as f64)
+}
 
-    /// The ordered operations of the writer so far.
-    pub(super) fn ordered(&self) -> Result<f64> {
-        let counters = self.mounts[0].counters()?;
-        counters.other["operations"]["ordered"].as_f64().context("the mount counts no operations")
-    }
+/// Returns the [`QUANTITIES`] of each step, for one of its units.
+fn turn(case: &Deployment, round: usize, source: &Path, limit: Duration) -> Result<Vec<[f64; 3]>> {
+    let [writer, reader] = paths(case, &format!("audit/{round}"));
+    let shell = Shell(vec![("SOURCE", source.into()), ("READER", reader.clone().into())]);
+    let run = |dir: &Path, script: &str| shell.run(dir, &[FUNCTIONS, script].concat(), limit);
+    run(source, SOURCE)?;
+    fs::create_dir(&writer)?;
+    run(&writer, "mkdir {1..16}; : >alone >followed")?;
+    let measure = |[name, script, check]: [&'static str; 3]| {
+        let before = ordered(case)?;
+        let [wall, cpu] = timed(&case.pids(), || run(&writer, script)).context(name)?;
+        let operations = ordered(case)? - before;
+        run(&reader, check).context(name)?;
+        let units: f64 = fs::read_to_string(source.join("units"))?.trim().parse()?;
+        Ok([wall, cpu, operations].map(|total| total / units))
+    };
+    STEPS.into_iter().map(measure).collect()
 }

@@ -36,7 +36,7 @@ pub(super) fn measure(
     let progress = Progress::new(rounds * columns * plan.steps.len());
     for (round, turn) in (0..rounds).flat_map(|round| (0..columns).map(move |turn| (round, turn))) {
         if turn == 0 && (round == 0 || plan.renews) {
-            shell.run(&source, plan.source).context("cannot make the originals")?;
+            shell.run(&source, plan.source, Duration::MAX).context("cannot make the originals")?;
         }
         let column = plan.columns[(round + turn) % columns];
         let own = format!("{}-{}", plan.name, column.name());
@@ -70,7 +70,9 @@ impl Turn<'_> {
     fn scripts(&self, site: &mut Site) -> Result<Vec<Sample>> {
         if let Some(script) = self.plan.prepare {
             self.begin("preparing");
-            site.without_delay(|site| self.shell.run(&site.stored(self.column)?, script))?;
+            site.without_delay(|site| {
+                self.shell.run(&site.stored(self.column)?, script, Duration::MAX)
+            })?;
         }
         let (mut samples, mut checks, mut point) = (Vec::new(), Vec::new(), PathBuf::new());
         for step in self.plan.steps {
@@ -101,7 +103,8 @@ impl Turn<'_> {
         }
         self.begin("comparing");
         let stored = site.stored(self.column)?;
-        let compared = checks.drain(..).try_for_each(|script| self.shell.run(&stored, script));
+        let compared =
+            checks.drain(..).try_for_each(|script| self.shell.run(&stored, script, Duration::MAX));
         compared.context("while comparing what the servers have with what was written")
     }
 

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 
 use super::limit::Shell;
 use super::{Options, retained};
@@ -30,19 +30,18 @@ pub(super) fn measure(options: &Options, dir: &Path) -> Result<Vec<Figure>> {
     Tree::lua().write(&source)?;
     let run = |at: &Path, reader: &Path, script: &str| {
         let shell = Shell(vec![("SOURCE", source.clone().into()), ("READER", reader.into())]);
-        let time = shell.time(at, script, options.limit)?;
-        time.map(drop).with_context(|| format!("it takes over {:?}; raise --limit", options.limit))
+        shell.run(at, script, options.limit)
     };
     fs::create_dir(&local)?;
     run(&local, &local, BUILD)?;
     let (quantities, rounds) = (["wall seconds", "ordered operations"], options.rounds.into());
     let figures = compare_quantities(["build Lua"], quantities, &names, rounds, |round, case| {
         let case = &cases[case];
-        let [writer, reader] = [0, 1].map(|at| case.mounts[at].point().join(round.to_string()));
+        let [writer, reader] = retained::paths(case, &round.to_string());
         fs::create_dir(&writer)?;
-        let before = case.ordered()?;
+        let before = retained::ordered(case)?;
         let [wall, _] = timed(&[], || run(&writer, &reader, BUILD))?;
-        let ordered = case.ordered()? - before;
+        let ordered = retained::ordered(case)? - before;
         run(&reader, &reader, CHECK)?;
         Ok(vec![[wall, ordered]])
     })?;

@@ -5,15 +5,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
-use bftfs_dev::testbed::{HostReport, Isolation, Link, REPLICA_HOSTS, Testbed};
-use bftfs_dev::{DevCluster, MountGuard, MountMode, MountRequest, UpOptions};
+use bftfs_dev::testbed::{HostReport, MOUNTS_HOST, REPLICA_HOSTS, Testbed};
 
-use crate::clusters::TESTBED_PORT;
+use super::Options;
+use crate::deployment::{Deployment, Mount};
 use crate::peers::{Peer, PeerMount, Peers};
 use crate::target::Backing as _;
-
-/// The host on which a [`DevCluster`] has its mounts.
-pub(super) const MOUNTS_HOST: &str = "alice";
 
 /// What is measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,13 +36,11 @@ impl Column {
 /// All that runs. Dropping it stops that, in the order of the fields.
 #[derive(Debug)]
 pub(super) struct Site {
-    /// One at a time, so that no column waits for the leases of another.
-    mount: Option<MountGuard>,
     sshfs: PeerMount,
-    cluster: DevCluster,
+    /// Mounted only while its column is measured.
+    deployment: Deployment,
     testbed: Testbed,
     delay: Duration,
-    point: PathBuf,
     /// The directory that sshfs shows.
     exported: PathBuf,
     /// The hosts of the replicas.
@@ -61,39 +56,28 @@ impl Site {
     ///
     /// # Errors
     /// If the user is not root, or something cannot be installed or started.
-    pub(super) fn start(dir: &Path, link: Link) -> Result<Self> {
+    pub(super) fn start(options: &Options, dir: &Path) -> Result<Self> {
         let peers = Peers::prepare(&[Peer::Sshfs], dir);
         eprintln!("setting up the testbed");
-        let testbed = Testbed::start_with(&dir.join("testbed"), link, Isolation::Network)?;
+        let testbed = options.testbed(dir)?;
         let servers = (0..REPLICA_HOSTS).map(|id| testbed.host(&format!("replica-{id}")));
         let servers = servers.collect::<Result<Vec<_>>>()?;
         let client = testbed.host(MOUNTS_HOST)?;
-        let options = UpOptions {
-            clients: vec![Column::Bftfs.name().to_owned()],
-            port: TESTBED_PORT,
-            ..UpOptions::new(&dir.join("cluster"))
-        };
-        let cluster = DevCluster::up_on(&options, &testbed)?;
-        let (point, parent) = (dir.join("mnt"), dir.join("sshfs"));
+        let deployment = options.deploy(Some(&testbed), [Column::Bftfs.name()], None)?;
+        let parent = dir.join("sshfs");
         let exported = parent.join("data");
-        fs::create_dir(&point)?;
         fs::create_dir_all(&exported)?;
         let (sshfs, peer) =
             peers.mount_sshfs_on([&servers[0], &client], &parent, &exported).context("sshfs")?;
-        let (mount, delay) = (None, link.delay);
-        Ok(Self { mount, sshfs, cluster, testbed, delay, point, exported, servers, client, peer })
+        let delay = options.delay;
+        Ok(Self { sshfs, deployment, testbed, delay, exported, servers, client, peer })
     }
 
     /// Mounts `column` afresh, and returns the mount point.
     pub(super) fn remount(&mut self, column: Column) -> Result<PathBuf> {
         self.unmount()?;
         match column {
-            Column::Bftfs => {
-                let client = Some(column.name().to_owned());
-                let request = MountRequest::new(&self.point, MountMode::default());
-                self.mount = Some(self.cluster.mount(&MountRequest { client, ..request })?);
-                Ok(self.point.clone())
-            }
+            Column::Bftfs => self.deployment.mount(Mount::by(column.name())),
             Column::Sshfs => self.sshfs.remount().map(|()| self.sshfs.point().to_owned()),
             Column::Tcp => bail!("tcp cannot be mounted"),
         }
@@ -101,7 +85,7 @@ impl Site {
 
     /// Unmounts bftfs, if it is mounted.
     pub(super) fn unmount(&mut self) -> Result<()> {
-        self.mount.take().map_or(Ok(()), MountGuard::unmount)
+        self.deployment.unmount()
     }
 
     /// Returns a directory that shows what the servers of `column` have, without a client's cache.
@@ -112,8 +96,8 @@ impl Site {
 
     /// Returns the operations of the mount of bftfs so far, if there is one.
     pub(super) fn operations(&self) -> Result<Option<u64>> {
-        let counters = self.mount.as_ref().map(MountGuard::counters).transpose()?;
-        Ok(counters.and_then(|counters| counters.operations()))
+        let is_mounted = !self.deployment.mounts().is_empty();
+        is_mounted.then(|| self.deployment.operations()).transpose()
     }
 
     /// Does `work` while the links have no delay.

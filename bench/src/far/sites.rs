@@ -7,13 +7,13 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use bftfs_dev::testbed::{Isolation, Link, REPLICA_HOSTS, Testbed};
-use bftfs_dev::{DevCluster, MountGuard, MountMode, MountRequest, UpOptions, say};
+use bftfs_dev::say;
+use bftfs_dev::testbed::{REPLICA_HOSTS, Testbed};
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::Options;
-use crate::clusters::{TESTBED_PORT, check_old};
+use crate::deployment::{Deployment, Mount};
 use crate::fill::CHUNK_BYTES;
 use crate::sequential::Sequential;
 use crate::{figure, interrupt, output, stats};
@@ -66,7 +66,6 @@ impl Turn {
 
 /// Measures these programs and those of `--old` below `dir`, and prints their tables.
 pub(super) fn measure(options: &Options, dir: &Path) -> Result<Value> {
-    options.old.as_deref().map_or(Ok(()), check_old)?;
     let old = options.old.as_deref().map(|old| ("old", Some(old)));
     let cases = Vec::from_iter(old.into_iter().chain([("new", None)]));
     let names = Vec::from_iter(cases.iter().map(|(name, _)| (*name).to_owned()));
@@ -75,7 +74,8 @@ pub(super) fn measure(options: &Options, dir: &Path) -> Result<Value> {
     let runs = figure::interleave("sites", &names, options.rounds.into(), |round, case| {
         // A cluster would carry its view timeout into the next round.
         let (own, (name, programs)) = (tempfile::tempdir_in(dir)?, cases[case]);
-        let turn = Sites::start(options, own.path(), programs)?.turn(name, round + 1, chunks)?;
+        let testbed = options.testbed(own.path())?;
+        let turn = turn(&testbed, &start(options, &testbed, programs)?, name, round + 1, chunks)?;
         turns.push(turn);
         Ok(vec![turn.quantities()])
     })?;
@@ -95,87 +95,70 @@ pub(super) fn measure(options: &Options, dir: &Path) -> Result<Value> {
     Ok(json!({"turns": turns, "figures": figures.unwrap_or_default()}))
 }
 
-/// The fields end in their order.
-struct Sites {
-    logger: MountGuard,
-    /// One at each site.
-    copiers: Vec<MountGuard>,
-    cluster: DevCluster,
-    testbed: Testbed,
-}
-
 fn hosts() -> impl Iterator<Item = String> {
     (0..REPLICA_HOSTS).map(|site| format!("replica-{site}"))
 }
 
-impl Sites {
-    fn start(options: &Options, dir: &Path, programs: Option<&Path>) -> Result<Self> {
-        let link = Link { delay: options.delay, rate: Some(options.rate), cut: false };
-        let testbed = Testbed::start_with(&dir.join("testbed"), link, Isolation::Network)?;
-        hosts().try_for_each(|host| testbed.make_uplink(&host, QUEUE))?;
-        let copier = |site| format!("copier-{site}");
-        let clients = (0..REPLICA_HOSTS).map(copier).chain(["logger".to_owned()]).collect();
-        let programs = programs.map(Path::to_owned);
-        let up =
-            UpOptions { clients, port: TESTBED_PORT, programs, ..UpOptions::new(&dir.join("c")) };
-        let cluster = DevCluster::up_on(&up, &testbed)?;
-        let mount = |client: String, site| {
-            let request = cluster.mount_request(&client, MountMode::default())?;
-            let (client, programs) = (Some(client), up.programs.clone());
-            cluster.mount(&MountRequest { client, programs, beside: Some(site), ..request })
-        };
-        let logger = mount("logger".to_owned(), LOGGER_SITE)?;
-        let copiers = (0..REPLICA_HOSTS).map(|site| mount(copier(site), site));
-        Ok(Self { logger, copiers: copiers.collect::<Result<_>>()?, cluster, testbed })
+/// Starts a cluster with the logger's mount, and then that of a copier at each site.
+fn start(options: &Options, testbed: &Testbed, programs: Option<&Path>) -> Result<Deployment> {
+    hosts().try_for_each(|host| testbed.make_uplink(&host, QUEUE))?;
+    let copier = |site| format!("copier-{site}");
+    let clients = (0..REPLICA_HOSTS).map(copier).chain(["logger".to_owned()]);
+    let mut deployment = options.deploy(Some(testbed), clients, programs)?;
+    deployment.mount(Mount { beside: Some(LOGGER_SITE), ..Mount::by("logger") })?;
+    for site in 0..REPLICA_HOSTS {
+        deployment.mount(Mount { beside: Some(site), ..Mount::by(&copier(site)) })?;
     }
+    Ok(deployment)
+}
 
-    fn turn(&self, case: &'static str, round: usize, chunks: usize) -> Result<Turn> {
-        let log =
-            File::options().append(true).create_new(true).open(self.logger.point().join("log"))?;
-        let mut files = Vec::new();
-        for (site, mount) in self.copiers.iter().enumerate() {
-            let dir = mount.point().join(site.to_string());
-            fs::create_dir(&dir)?;
-            files.push(Sequential::new(&dir, chunks));
-        }
-        let before = self.counts()?;
-        let (waits, copies) = log_beside(log, &files)?;
-        let after = self.counts()?;
-        self.check(waits.len(), &files)?;
-        let growth = |at: usize| after.iter().zip(&before).map(move |(a, b)| a[at] - b[at]);
-        Ok(Turn {
-            case,
-            round,
-            lines: waits.len(),
-            median_seconds: stats::median(&waits).context("the logger has written nothing")?,
-            longest_seconds: waits.into_iter().fold(0.0, f64::max),
-            copies_seconds: copies.as_secs_f64(),
-            view_changes: growth(0).max().unwrap_or(0),
-            further_copies: growth(1).sum::<u64>() as f64
-                / (files.len() * chunks * CHUNK_BYTES) as f64,
-        })
+fn turn(
+    testbed: &Testbed,
+    deployment: &Deployment,
+    case: &'static str,
+    round: usize,
+    chunks: usize,
+) -> Result<Turn> {
+    let (logger, copiers) = (deployment.point(), &deployment.mounts()[1..]);
+    let log = File::options().append(true).create_new(true).open(logger.join("log"))?;
+    let mut files = Vec::new();
+    for (site, mount) in copiers.iter().enumerate() {
+        let dir = mount.point().join(site.to_string());
+        fs::create_dir(&dir)?;
+        files.push(Sequential::new(&dir, chunks));
     }
+    let before = counts(deployment)?;
+    let (waits, copies) = log_beside(log, &files)?;
+    let (after, lines) = (counts(deployment)?, waits.len());
 
-    /// The views that each replica has left, and the bytes that it has sent.
-    fn counts(&self) -> Result<Vec<[u64; 2]>> {
-        let of = |id| {
-            let counters = self.cluster.counters(id)?;
-            let views = counters.other.get("view_changes").and_then(Value::as_u64);
-            Ok([views.context("the replicas count no view changes")?, counters.bytes_sent])
-        };
-        (0..REPLICA_HOSTS).map(of).collect()
+    // Everything is read on another mount than its writer's, at the full rate.
+    hosts().try_for_each(|host| testbed.change_link(&host, |link| link.rate = None))?;
+    let log = fs::read_to_string(copiers[0].point().join("log"))?;
+    ensure!(log == LINE.repeat(lines), "the log does not have its {lines} lines");
+    for (site, file) in files.iter().enumerate() {
+        file.seen_in(&logger.join(site.to_string())).read(Duration::MAX)?;
     }
+    let growth = |at: usize| after.iter().zip(&before).map(move |(a, b)| a[at] - b[at]);
+    Ok(Turn {
+        case,
+        round,
+        lines,
+        median_seconds: stats::median(&waits).context("the logger has written nothing")?,
+        longest_seconds: waits.into_iter().fold(0.0, f64::max),
+        copies_seconds: copies.as_secs_f64(),
+        view_changes: growth(0).max().unwrap_or(0),
+        further_copies: growth(1).sum::<u64>() as f64 / (files.len() * chunks * CHUNK_BYTES) as f64,
+    })
+}
 
-    /// Reads everything on another mount than its writer's, at the full rate.
-    fn check(&self, lines: usize, files: &[Sequential]) -> Result<()> {
-        hosts().try_for_each(|host| self.testbed.change_link(&host, |link| link.rate = None))?;
-        let log = fs::read_to_string(self.copiers[0].point().join("log"))?;
-        ensure!(log == LINE.repeat(lines), "the log does not have its {lines} lines");
-        for (site, file) in files.iter().enumerate() {
-            file.seen_in(&self.logger.point().join(site.to_string())).read(Duration::MAX)?;
-        }
-        Ok(())
-    }
+/// The views that each replica has left, and the bytes that it has sent.
+fn counts(deployment: &Deployment) -> Result<Vec<[u64; 2]>> {
+    let of = |id| {
+        let counters = deployment.cluster.counters(id)?;
+        let views = counters.other.get("view_changes").and_then(Value::as_u64);
+        Ok([views.context("the replicas count no view changes")?, counters.bytes_sent])
+    };
+    (0..REPLICA_HOSTS).map(of).collect()
 }
 
 /// Writes all `files` at once, and meanwhile appends and syncs lines. Returns the seconds of each

@@ -15,7 +15,7 @@ use bftfs_fs::FILE_LOCKS_MAX;
 use nix::libc::{F_UNLCK, F_WRLCK};
 use rustix::fs::{Mode, SeekFrom, XattrFlags};
 
-use super::lab::Lab;
+use super::lab::Trial;
 use super::work::{self, contents, create, each, entry};
 use crate::fill::{CHUNK_BYTES, mix};
 use crate::program;
@@ -31,7 +31,7 @@ const FILE_BYTES: usize = 1000;
 const CALM: Duration = Duration::from_secs(6);
 
 /// Does the work of a dimension at a size.
-type Run = fn(&mut Lab, u64) -> Result<()>;
+type Run = fn(&mut Trial, u64) -> Result<()>;
 
 /// Something that users scale.
 #[derive(Debug)]
@@ -74,44 +74,44 @@ pub(super) const DIMENSIONS: &[Dimension] = &[
     Dimension::new("verify", 1000, "nested directories in a store", verify),
 ];
 
-fn names(lab: &mut Lab, n: u64) -> Result<()> {
-    let dir = &lab.new_directory()?;
-    lab.phase("create", || each(n, |i| create(dir, i).map(drop)))?;
-    lab.phase("list", || work::list(dir, 0..n))?;
-    lab.phase("rename", || each(n, |i| Ok(fs::rename(entry(dir, i), entry(dir, n + i))?)))?;
-    lab.phase("remove half", || each(n / 2, |i| Ok(fs::remove_file(entry(dir, n + i))?)))?;
-    let other = lab.another_view()?;
-    lab.phase("list, second mount", || work::list(&other, n + n / 2..2 * n))
+fn names(trial: &mut Trial, n: u64) -> Result<()> {
+    let dir = &trial.new_directory()?;
+    trial.phase("create", || each(n, |i| create(dir, i).map(drop)))?;
+    trial.phase("list", || work::list(dir, 0..n))?;
+    trial.phase("rename", || each(n, |i| Ok(fs::rename(entry(dir, i), entry(dir, n + i))?)))?;
+    trial.phase("remove half", || each(n / 2, |i| Ok(fs::remove_file(entry(dir, n + i))?)))?;
+    let other = trial.another_view()?;
+    trial.phase("list, second mount", || work::list(&other, n + n / 2..2 * n))
 }
 
-fn depth(lab: &mut Lab, n: u64) -> Result<()> {
-    let dir = lab.new_directory()?;
-    lab.phase("mkdir", || work::make_chain(&dir, n))?;
-    let other = lab.another_view()?;
-    lab.phase("look up, second mount", || work::walk_chain(&other, n))?;
-    lab.phase("rm -r", || work::remove_tree(&dir))
+fn depth(trial: &mut Trial, n: u64) -> Result<()> {
+    let dir = trial.new_directory()?;
+    trial.phase("mkdir", || work::make_chain(&dir, n))?;
+    let other = trial.another_view()?;
+    trial.phase("look up, second mount", || work::walk_chain(&other, n))?;
+    trial.phase("rm -r", || work::remove_tree(&dir))
 }
 
-fn confined(lab: &mut Lab, n: u64) -> Result<()> {
-    work::make_chain(&lab.new_directory()?, n)?;
-    lab.confine()?;
-    let root = lab.mount()?;
-    lab.phase("look up", || work::walk_chain(&root, n))
+fn confined(trial: &mut Trial, n: u64) -> Result<()> {
+    work::make_chain(&trial.new_directory()?, n)?;
+    trial.confine()?;
+    let root = trial.mount()?;
+    trial.phase("look up", || work::walk_chain(&root, n))
 }
 
-fn files(lab: &mut Lab, n: u64) -> Result<()> {
-    lab.require(n * u64::try_from(PAGE_BYTES)?)?;
-    let dir = &lab.new_directory()?;
-    lab.phase("write", || {
+fn files(trial: &mut Trial, n: u64) -> Result<()> {
+    trial.require(n * u64::try_from(PAGE_BYTES)?)?;
+    let dir = &trial.new_directory()?;
+    trial.phase("write", || {
         each(n.div_ceil(work::DIRECTORY_FILES), |i| Ok(fs::create_dir(entry(dir, i))?))?;
         each(n, |i| Ok(fs::write(work::leaf(dir, i), contents(i, FILE_BYTES))?))
     })?;
-    let other = &lab.another_view()?;
+    let other = &trial.another_view()?;
     let read = |i| work::read_pieces(&work::leaf(other, i), 1, FILE_BYTES, |_| i);
-    lab.phase("read, second mount", || each(n, read))?;
+    trial.phase("read, second mount", || each(n, read))?;
     sleep(CALM);
     // No umask gives a new file this bit.
-    lab.phase("chmod -R", || {
+    trial.phase("chmod -R", || {
         program::run(Command::new("chmod").args(["-R", "u+x"]).arg(dir)).map(drop)
     })?;
     each(n, |i| {
@@ -119,54 +119,54 @@ fn files(lab: &mut Lab, n: u64) -> Result<()> {
         ensure!(mode.contains(Mode::XUSR), "the second mount shows the old mode");
         Ok(())
     })?;
-    lab.unmount()?;
-    let dir = lab.another_view()?;
+    trial.unmount()?;
+    let dir = trial.another_view()?;
     sleep(CALM);
-    lab.phase("rm -r, new mount", || work::remove_tree(&dir))
+    trial.phase("rm -r, new mount", || work::remove_tree(&dir))
 }
 
-fn sequential(lab: &mut Lab, n: u64) -> Result<()> {
-    lab.require(n << 20)?;
-    let dir = lab.new_directory()?;
+fn sequential(trial: &mut Trial, n: u64) -> Result<()> {
+    trial.require(n << 20)?;
+    let dir = trial.new_directory()?;
     let mut file = create(&dir, 0)?;
-    lab.phase("write", move || each(n, |i| Ok(file.write_all(&contents(i, CHUNK_BYTES))?)))?;
-    let other = entry(&lab.another_view()?, 0);
-    lab.phase("read, second mount", || work::read_pieces(&other, n, CHUNK_BYTES, |i| i))?;
-    lab.phase("remove", || work::remove_tree(&dir))
+    trial.phase("write", move || each(n, |i| Ok(file.write_all(&contents(i, CHUNK_BYTES))?)))?;
+    let other = entry(&trial.another_view()?, 0);
+    trial.phase("read, second mount", || work::read_pieces(&other, n, CHUNK_BYTES, |i| i))?;
+    trial.phase("remove", || work::remove_tree(&dir))
 }
 
 /// The file grows with the number of overwrites, so that they hit the same share of it.
-fn overwrites(lab: &mut Lab, n: u64) -> Result<()> {
+fn overwrites(trial: &mut Trial, n: u64) -> Result<()> {
     let (pages, step) = (4 * n, u64::try_from(PAGE_BYTES)?);
-    lab.require(2 * pages * step)?;
-    let file = create(&lab.new_directory()?, 0)?;
+    trial.require(2 * pages * step)?;
+    let file = create(&trial.new_directory()?, 0)?;
     let put = |page, number| Ok(file.write_all_at(&contents(number, PAGE_BYTES), page * step)?);
     each(pages, |page| put(page, page))?;
-    lab.phase("write 4 KiB", || each(n, |i| put(mix(i) % pages, pages + i)))?;
+    trial.phase("write 4 KiB", || each(n, |i| put(mix(i) % pages, pages + i)))?;
     let last: BTreeMap<_, _> = (0..n).map(|i| (mix(i) % pages, pages + i)).collect();
-    let other = entry(&lab.another_view()?, 0);
+    let other = entry(&trial.another_view()?, 0);
     let number = |page| last.get(&page).copied().unwrap_or(page);
-    lab.phase("read, second mount", || work::read_pieces(&other, pages, PAGE_BYTES, number))
+    trial.phase("read, second mount", || work::read_pieces(&other, pages, PAGE_BYTES, number))
 }
 
-fn appends(lab: &mut Lab, n: u64) -> Result<()> {
-    lab.require(n * u64::try_from(RECORD_BYTES)?)?;
-    let path = entry(&lab.new_directory()?, 0);
+fn appends(trial: &mut Trial, n: u64) -> Result<()> {
+    trial.require(n * u64::try_from(RECORD_BYTES)?)?;
+    let path = entry(&trial.new_directory()?, 0);
     let mut log = File::options().create_new(true).append(true).open(path)?;
-    lab.phase("append", move || each(n, |i| Ok(log.write_all(&contents(i, RECORD_BYTES))?)))?;
-    let other = entry(&lab.another_view()?, 0);
-    lab.phase("read, second mount", || work::read_pieces(&other, n, RECORD_BYTES, |i| i))
+    trial.phase("append", move || each(n, |i| Ok(log.write_all(&contents(i, RECORD_BYTES))?)))?;
+    let other = entry(&trial.another_view()?, 0);
+    trial.phase("read, second mount", || work::read_pieces(&other, n, RECORD_BYTES, |i| i))
 }
 
 /// One page at the start of each GiB.
-fn sparse(lab: &mut Lab, n: u64) -> Result<()> {
+fn sparse(trial: &mut Trial, n: u64) -> Result<()> {
     const GAP_BYTES: u64 = 1 << 30;
-    lab.require(n * u64::try_from(PAGE_BYTES)?)?;
-    let file = create(&lab.new_directory()?, 0)?;
+    trial.require(n * u64::try_from(PAGE_BYTES)?)?;
+    let file = create(&trial.new_directory()?, 0)?;
     let put = |i| Ok(file.write_all_at(&contents(i, PAGE_BYTES), i * GAP_BYTES)?);
-    lab.phase("write", || each(n, put))?;
-    let other = entry(&lab.another_view()?, 0);
-    lab.phase("seek and read, second mount", || {
+    trial.phase("write", || each(n, put))?;
+    let other = entry(&trial.another_view()?, 0);
+    trial.phase("seek and read, second mount", || {
         let file = File::open(&other)?;
         each(n, |i| {
             let hole = (i * GAP_BYTES).saturating_sub(GAP_BYTES / 2);
@@ -175,36 +175,37 @@ fn sparse(lab: &mut Lab, n: u64) -> Result<()> {
             work::compare(&file, found, &contents(i, PAGE_BYTES))
         })
     })?;
-    lab.phase("truncate", || Ok(file.set_len(0)?))?;
+    trial.phase("truncate", || Ok(file.set_len(0)?))?;
     work::read_pieces(&other, 0, PAGE_BYTES, |i| i)
 }
 
-fn locks(lab: &mut Lab, n: u64) -> Result<()> {
-    let dir = lab.new_directory()?;
+fn locks(trial: &mut Trial, n: u64) -> Result<()> {
+    let dir = trial.new_directory()?;
     create(&dir, 0)?;
     let file = File::options().read(true).write(true).open(entry(&dir, 0))?;
-    lab.phase("lock, test, unlock", || {
+    trial.phase("lock, test, unlock", || {
         [F_WRLCK, F_UNLCK].into_iter().try_for_each(|kind| work::set_ranges(&file, kind, n))
     })
 }
 
-fn open(lab: &mut Lab, n: u64) -> Result<()> {
+fn open(trial: &mut Trial, n: u64) -> Result<()> {
     work::allow_open_files(n)?;
-    let (dir, opens) = (&lab.new_directory()?, lab.scaled(5000));
+    let (dir, opens) = (&trial.new_directory()?, trial.scaled(5000));
     create(dir, n)?;
     let mut files = Vec::new();
-    lab.phase("create", || each(n, |i| create(dir, i).map(|file| files.push(file))))?;
-    lab.same("open another file", || each(opens, |_| Ok(File::open(entry(dir, n)).map(drop)?)))?;
-    lab.phase("unlink", || each(n, |i| Ok(fs::remove_file(entry(dir, i))?)))?;
-    lab.phase("close", || {
+    trial.phase("create", || each(n, |i| create(dir, i).map(|file| files.push(file))))?;
+    trial
+        .same("open another file", || each(opens, |_| Ok(File::open(entry(dir, n)).map(drop)?)))?;
+    trial.phase("unlink", || each(n, |i| Ok(fs::remove_file(entry(dir, i))?)))?;
+    trial.phase("close", || {
         drop(files);
         Ok(())
     })?;
-    work::list(&lab.another_view()?, n..=n)
+    work::list(&trial.another_view()?, n..=n)
 }
 
-fn xattrs(lab: &mut Lab, n: u64) -> Result<()> {
-    let (dir, files) = (lab.new_directory()?, lab.scaled(20));
+fn xattrs(trial: &mut Trial, n: u64) -> Result<()> {
+    let (dir, files) = (trial.new_directory()?, trial.scaled(20));
     each(files, |file| create(&dir, file).map(drop))?;
     let attribute = |dir: &Path, i: u64| (entry(dir, i / n), format!("user.{}", i % n));
     let set = |i| {
@@ -217,36 +218,37 @@ fn xattrs(lab: &mut Lab, n: u64) -> Result<()> {
         ensure!(value[..length] == contents(i, RECORD_BYTES), "an attribute has another value");
         Ok(())
     };
-    lab.phase("set", || each(files * n, set))?;
-    lab.phase("get", || each(files * n, |i| get(&dir, i)))?;
-    let other = lab.another_view()?;
-    lab.phase("get, second mount", || each(files * n, |i| get(&other, i)))
+    trial.phase("set", || each(files * n, set))?;
+    trial.phase("get", || each(files * n, |i| get(&dir, i)))?;
+    let other = trial.another_view()?;
+    trial.phase("get, second mount", || each(files * n, |i| get(&other, i)))
 }
 
-fn links(lab: &mut Lab, n: u64) -> Result<()> {
-    let dir = &lab.new_directory()?;
+fn links(trial: &mut Trial, n: u64) -> Result<()> {
+    let dir = &trial.new_directory()?;
     create(dir, 0)?;
-    lab.phase("link", || each(n - 1, |i| Ok(fs::hard_link(entry(dir, 0), entry(dir, i + 1))?)))?;
-    lab.phase("unlink half", || each(n / 2, |i| Ok(fs::remove_file(entry(dir, i))?)))?;
-    let other = lab.another_view()?;
-    lab.phase("list, second mount", || work::list(&other, n / 2..n))?;
+    trial
+        .phase("link", || each(n - 1, |i| Ok(fs::hard_link(entry(dir, 0), entry(dir, i + 1))?)))?;
+    trial.phase("unlink half", || each(n / 2, |i| Ok(fs::remove_file(entry(dir, i))?)))?;
+    let other = trial.another_view()?;
+    trial.phase("list, second mount", || work::list(&other, n / 2..n))?;
     let count = fs::metadata(entry(&other, n - 1))?.nlink();
     ensure!(count == n - n / 2, "the file has {count} links instead of {}", n - n / 2);
     Ok(())
 }
 
 /// Each directory that a mount makes in the root is a delegation of its own.
-fn delegations(lab: &mut Lab, n: u64) -> Result<()> {
-    let (root, files) = (&lab.mount()?, lab.scaled(1000));
-    lab.phase("mkdir", || each(n, |i| Ok(fs::create_dir(entry(root, i))?)))?;
+fn delegations(trial: &mut Trial, n: u64) -> Result<()> {
+    let (root, files) = (&trial.mount()?, trial.scaled(1000));
+    trial.phase("mkdir", || each(n, |i| Ok(fs::create_dir(entry(root, i))?)))?;
     let put = |i| create(&entry(root, i % n), i).map(drop);
-    lab.same("create files in turn", || each(files, put))?;
-    let (other, step) = (lab.mount()?, usize::try_from(n)?);
+    trial.same("create files in turn", || each(files, put))?;
+    let (other, step) = (trial.mount()?, usize::try_from(n)?);
     let list = |i| work::list(&entry(&other, i), (i..files).step_by(step));
-    lab.phase("list, second mount", || each(n, list))
+    trial.phase("list, second mount", || each(n, list))
 }
 
-fn verify(lab: &mut Lab, n: u64) -> Result<()> {
-    work::make_chain(&lab.new_directory()?, n)?;
-    lab.verify()
+fn verify(trial: &mut Trial, n: u64) -> Result<()> {
+    work::make_chain(&trial.new_directory()?, n)?;
+    trial.verify()
 }

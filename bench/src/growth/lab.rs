@@ -1,4 +1,4 @@
-//! A new cluster with default mounts, and what phases of work cost it.
+//! A dimension at one size: what its phases cost a new cluster with default mounts.
 //!
 //! A phase ends with an fsync(2). A later checkpoint counts for the next phase or for none.
 
@@ -9,23 +9,24 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use bftfs_dev::{DevCluster, MountGuard, MountMode, MountRequest, UpOptions};
+use bftfs_dev::UpOptions;
 use bftfs_proto::config::CHECKPOINT_INTERVAL_SEQS;
 use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
 use serde::Serialize;
 
 use super::work;
-use crate::free_space::FreeSpace;
+use crate::deployment::{Deployment, Mount};
+use crate::wait::Wait;
 use crate::{interrupt, procstat};
 
-/// One for each mount. Mounts that shared a client would receive some of each other's replies.
+/// One for each mount.
 const CLIENTS: [&str; 2] = ["first", "second"];
 /// The replica whose data is verified: a backup.
 const VERIFIED: u32 = 3;
 /// Interval between two looks at the memory of `verify`.
 const POLL: Duration = Duration::from_millis(1);
 /// Time in which a checkpoint has to become stable.
-const CHECKPOINT_PATIENCE: Duration = Duration::from_secs(120);
+const FOR_CHECKPOINT: Wait = Wait { timeout: Duration::from_secs(120), interval: Duration::ZERO };
 
 /// What a phase costs at one size.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
@@ -52,23 +53,20 @@ pub(super) struct Phase {
     pub cost: Cost,
 }
 
-/// A cluster and its mounts. Dropping it unmounts, stops and removes everything.
+/// The phases that were measured, and their cluster.
 #[derive(Debug)]
-pub(super) struct Lab {
-    // In the order in which they must be dropped.
-    mounts: Vec<MountGuard>,
-    cluster: DevCluster,
+pub(super) struct Trial {
+    deployment: Deployment,
     scale: f64,
     phases: Vec<Phase>,
 }
 
-impl Lab {
+impl Trial {
     /// Starts a cluster below `parent`.
     pub(super) fn start(parent: &Path, scale: f64) -> Result<Self> {
-        FreeSpace::of(parent).check()?;
         let clients = CLIENTS.map(str::to_owned).into();
-        let cluster = DevCluster::temporary(parent, |options| UpOptions { clients, ..options })?;
-        Ok(Self { mounts: Vec::new(), cluster, scale, phases: Vec::new() })
+        let deployment = Deployment::start(parent, |options| UpOptions { clients, ..options })?;
+        Ok(Self { deployment, scale, phases: Vec::new() })
     }
 
     /// Unmounts, and returns what was measured.
@@ -84,17 +82,13 @@ impl Lab {
 
     /// Fails unless the disk has room for `bytes` in the journal and the store of each replica.
     pub(super) fn require(&self, bytes: u64) -> Result<()> {
-        let copies = 2 * u64::from(self.cluster.replicas());
-        FreeSpace::of(self.cluster.dir()).require(bytes.saturating_mul(copies), "this size")
+        let copies = 2 * u64::from(self.deployment.cluster.replicas());
+        self.deployment.space().require(bytes.saturating_mul(copies), "this size")
     }
 
     /// Adds a mount, and returns its root.
     pub(super) fn mount(&mut self) -> Result<PathBuf> {
-        let client = CLIENTS[self.mounts.len()];
-        let request = self.cluster.mount_request(client, MountMode::default())?;
-        let request = MountRequest { client: Some(client.to_owned()), ..request };
-        self.mounts.push(self.cluster.mount(&request)?);
-        Ok(request.point)
+        self.deployment.mount(Mount::by(CLIENTS[self.deployment.mounts().len()]))
     }
 
     /// Adds a mount, which makes the directory [`work::TOP`]. Returns that directory.
@@ -111,21 +105,14 @@ impl Lab {
 
     /// Ends all mounts.
     pub(super) fn unmount(&mut self) -> Result<()> {
-        self.sync()?;
-        self.mounts.drain(..).try_for_each(MountGuard::unmount)
+        self.deployment.sync()?;
+        self.deployment.unmount()
     }
 
     /// Ends all mounts, and confines the client of the next one to [`work::TOP`].
     pub(super) fn confine(&mut self) -> Result<()> {
         self.unmount()?;
-        let mut admin = self.cluster.admin_as("admin")?;
-        crate::program::run(admin.args([
-            "set",
-            CLIENTS[0],
-            "--subtree",
-            &format!("/{}", work::TOP),
-        ]))
-        .map(drop)
+        self.deployment.admin(&["set", CLIENTS[0], "--subtree", &format!("/{}", work::TOP)])
     }
 
     /// Measures work that grows with the size.
@@ -157,43 +144,30 @@ impl Lab {
         Ok(())
     }
 
-    /// Waits until the replicas have all that the mounts have acknowledged.
-    fn sync(&self) -> Result<()> {
-        for point in self.mounts.iter().map(MountGuard::point) {
-            let synced = File::open(point).and_then(|root| root.sync_all());
-            synced.with_context(|| format!("cannot sync {}", point.display()))?;
-        }
-        Ok(())
-    }
-
-    fn operations(&self) -> Result<u64> {
-        let of = |it: &MountGuard| it.counters()?.operations().context("a mount counts nothing");
-        self.mounts.iter().map(of).sum()
-    }
-
     fn cost(&self, work: impl FnOnce() -> Result<()>) -> Result<Cost> {
-        FreeSpace::of(self.cluster.dir()).check()?;
-        self.sync()?;
-        let mounts: Option<Vec<_>> = self.mounts.iter().map(|it| it.process().pid()).collect();
-        let (mounts, replicas) = (mounts.context("a mount has ended")?, self.cluster.pids());
-        ensure!(u32::try_from(replicas.len())? == self.cluster.replicas(), "a replica has ended");
-        mounts.iter().chain(&replicas).try_for_each(|&pid| procstat::reset_peak(pid))?;
-        let operations = self.operations()?;
-        let before = (procstat::cpu_time(&mounts)?, procstat::cpu_time(&replicas)?);
+        self.deployment.space().check()?;
+        self.deployment.sync()?;
+        let (pids, replicas) =
+            (self.deployment.pids(), self.deployment.cluster.replicas() as usize);
+        ensure!(pids.len() == replicas + self.deployment.mounts().len(), "a process has ended");
+        pids.iter().try_for_each(|&pid| procstat::reset_peak(pid))?;
+        let (replicas, mounts) = pids.split_at(replicas);
+        let operations = self.deployment.operations()?;
+        let before = (procstat::cpu_time(mounts)?, procstat::cpu_time(replicas)?);
         let start = Instant::now();
         work()?;
-        self.sync()?;
+        self.deployment.sync()?;
         let peak = |pids: &[u32]| {
             pids.iter().try_fold(0, |most, &pid| procstat::memory(pid).map(|it| it.1.max(most)))
         };
         let since = |pids, before| procstat::cpu_time(pids).map(|it| it.saturating_sub(before));
         Ok(Cost {
             seconds: start.elapsed().as_secs_f64(),
-            mount_cpu_seconds: since(&mounts, before.0)?.as_secs_f64(),
-            replica_cpu_seconds: since(&replicas, before.1)?.as_secs_f64(),
-            operations: self.operations()?.saturating_sub(operations),
-            mount_peak_bytes: peak(&mounts)?,
-            replica_peak_bytes: peak(&replicas)?,
+            mount_cpu_seconds: since(mounts, before.0)?.as_secs_f64(),
+            replica_cpu_seconds: since(replicas, before.1)?.as_secs_f64(),
+            operations: self.deployment.operations()?.saturating_sub(operations),
+            mount_peak_bytes: peak(mounts)?,
+            replica_peak_bytes: peak(replicas)?,
         })
     }
 
@@ -202,12 +176,12 @@ impl Lab {
         self.unmount()?;
         self.pass_checkpoints()?;
         self.unmount()?;
-        self.cluster.replica(VERIFIED)?.stop()?;
+        let cluster = &self.deployment.cluster;
+        cluster.replica(VERIFIED)?.stop()?;
         let mut verify = bftfs_dev::command("bftfs-node", None)?;
-        verify.args(["verify", "--cluster"]).arg(self.cluster.cluster_file());
-        verify.args(["--id", &VERIFIED.to_string(), "--data"]);
-        verify.arg(self.cluster.replica_dir(VERIFIED).join("data"));
-        let cost = cost_of_program(&mut verify, &self.cluster.beside("verify.log"))?;
+        verify.args(["verify", "--cluster"]).arg(cluster.cluster_file());
+        verify.args(["--id", &VERIFIED.to_string(), "--data"]).arg(cluster.data_dir(VERIFIED));
+        let cost = cost_of_program(&mut verify, &cluster.beside("verify.log"))?;
         self.phases.push(Phase { name: "verify", same_work: false, cost });
         Ok(())
     }
@@ -216,15 +190,12 @@ impl Lab {
     /// background, and `verify` does not execute the journal.
     fn pass_checkpoints(&mut self) -> Result<()> {
         let file = self.mount()?.join("filler");
-        let goal = self.cluster.counters(0)?.last_executed + CHECKPOINT_INTERVAL_SEQS;
-        let start = Instant::now();
-        while self.cluster.counters(VERIFIED)?.last_stable < goal {
-            interrupt::check()?;
-            ensure!(start.elapsed() < CHECKPOINT_PATIENCE, "no checkpoint becomes stable");
+        let goal = self.deployment.cluster.counters(0)?.last_executed + CHECKPOINT_INTERVAL_SEQS;
+        FOR_CHECKPOINT.until("no checkpoint becomes stable", || {
             fs::write(&file, "x")?;
-            self.sync()?;
-        }
-        Ok(())
+            self.deployment.sync()?;
+            Ok(self.deployment.cluster.counters(VERIFIED)?.last_stable >= goal)
+        })
     }
 }
 

@@ -1,21 +1,13 @@
 //! Operations sent directly to the replicas: the cost of agreement and reads without FUSE.
 
-use std::rc::Rc;
-use std::time::Duration;
-
-use anyhow::{Context as _, Result, bail, ensure};
-use bftfs_client::{Connection, undelegated};
-use bftfs_dev::DevCluster;
-use bftfs_fs::{Credentials, Operation, Outcome, ROOT, Response};
-use bftfs_net::ClientHandle;
+use anyhow::{Context as _, Result, bail};
+use bftfs_fs::{Operation, ROOT, Response};
 use bftfs_proto::client::How;
 
 use super::ops::Step;
-use crate::clusters::CLIENTS;
+use crate::deployment::Deployment;
+use crate::store::client::Client;
 use crate::target::{Backing, Counters, Target};
-
-/// Time limit of an operation.
-const DEADLINE: Duration = Duration::from_secs(30);
 
 /// An operation that a client sends to the replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,13 +37,11 @@ impl ClientOp {
         }
     }
 
-    fn check(self, outcome: &Outcome) -> Result<()> {
-        match (self, outcome) {
-            (Self::Null, Ok(Response::Done)) => Ok(()),
-            (Self::FastRead, Ok(Response::Attributes(attributes))) if attributes.ino == ROOT => {
-                Ok(())
-            }
-            _ => bail!("the replicas answered {outcome:?}"),
+    fn check(self, response: &Response) -> Result<()> {
+        match (self, response) {
+            (Self::Null, Response::Done) => Ok(()),
+            (Self::FastRead, Response::Attributes(attributes)) if attributes.ino == ROOT => Ok(()),
+            _ => bail!("the replicas answered {response:?}"),
         }
     }
 }
@@ -59,8 +49,7 @@ impl ClientOp {
 /// A client of a column's cluster, in addition to the mount.
 #[derive(Debug)]
 pub(crate) struct Direct {
-    client: ClientHandle,
-    connection: Connection,
+    client: Client,
     /// The replicas and this process, for their CPU time and messages.
     pub target: Target,
 }
@@ -71,68 +60,55 @@ impl Direct {
     /// # Errors
     /// If no quorum of replicas answers.
     pub(crate) fn connect(target: &Target) -> Result<Option<Self>> {
-        let Some(replicas) = target.backing.replicas() else { return Ok(None) };
-        let [cluster, certificate, key] = replicas.client_files(CLIENTS[0]);
-        let client = ClientHandle::spawn(&cluster, &certificate, &key)
+        let Some(deployment) = target.backing.deployment() else { return Ok(None) };
+        let client = Client::connect(deployment)
             .with_context(|| format!("target {}: cannot connect to the replicas", target.name))?;
-        let readiness = client.ready_blocking(DEADLINE);
-        ensure!(readiness.is_ready(), "target {}: {readiness}", target.name);
-        let backing = DirectBacking { replicas, client: client.clone() };
-        let target = Target {
-            name: target.name.clone(),
-            dir: target.dir.clone(),
-            backing: Box::new(backing),
-        };
-        let connection = Connection::new(&client, DEADLINE, undelegated(DEADLINE));
-        Ok(Some(Self { client, connection, target }))
+        let backing =
+            Box::new(DirectBacking { deployment: deployment.share(), client: client.clone() });
+        let target = Target { name: target.name.clone(), dir: target.dir.clone(), backing };
+        Ok(Some(Self { client, target }))
     }
 
     /// Returns the step that one thread repeats.
     pub(crate) fn step(&self, call: ClientOp) -> Step {
-        let (connection, (operation, how)) = (self.connection.clone(), call.operation());
-        let body = bftfs_fs::Call { credentials: Credentials::default(), operation };
-        Box::new(move |_| call.check(&connection.call(body.clone(), how)?))
+        let (client, (operation, how)) = (self.client.clone(), call.operation());
+        Box::new(move |_| call.check(&client.ask(operation.clone(), how)?))
     }
 
     /// Returns the number of fast reads that had to be ordered.
     pub(crate) fn fallbacks(&self) -> u64 {
-        self.client.report_blocking().operations.fallbacks
+        self.client.handle.report_blocking().operations.fallbacks
     }
 }
 
 /// The replicas, and the client in this process.
 #[derive(Debug)]
 struct DirectBacking {
-    replicas: Rc<DevCluster>,
-    client: ClientHandle,
+    deployment: Deployment,
+    client: Client,
 }
 
 impl Backing for DirectBacking {
     fn pids(&self) -> Vec<u32> {
-        self.replicas.pids().into_iter().chain([std::process::id()]).collect()
+        self.deployment.pids().into_iter().chain([std::process::id()]).collect()
     }
 
     fn counters(&self) -> Result<Option<Counters>> {
-        let client = self.client.report_blocking();
-        let messages = self.replicas.messages_sent() + client.messages.total_sent().messages;
+        let client = self.client.handle.report_blocking();
+        let messages =
+            self.deployment.cluster.messages_sent() + client.messages.total_sent().messages;
         let ordered = client.operations.ordered;
         Ok(Some(Counters { messages, operations: ordered + client.operations.reads, ordered }))
-    }
-
-    fn replicas(&self) -> Option<Rc<DevCluster>> {
-        Some(Rc::clone(&self.replicas))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bftfs_fs::Errno;
 
     #[test]
     fn a_wrong_answer_is_an_error() {
-        assert!(ClientOp::Null.check(&Ok(Response::Done)).is_ok());
-        assert!(ClientOp::Null.check(&Err(Errno::EINVAL)).is_err());
-        assert!(ClientOp::FastRead.check(&Ok(Response::Done)).is_err());
+        assert!(ClientOp::Null.check(&Response::Done).is_ok());
+        assert!(ClientOp::FastRead.check(&Response::Done).is_err());
     }
 }

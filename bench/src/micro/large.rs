@@ -5,18 +5,20 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use bftfs_dev::{Durability, MountMode};
+use bftfs_dev::UpOptions;
 use clap::{Args, ValueEnum};
 use serde_json::json;
 
 use super::Options;
-use crate::clusters::{REPLICAS, check_old};
+use crate::checkpoint;
+use crate::clusters::REPLICAS;
+use crate::deployment::{Deployment, Mount};
 use crate::figure::{self, interleave, ratios};
 use crate::fill::CHUNK_BYTES;
 use crate::free_space::FreeSpace;
 use crate::peers::{PeerMount, Peers};
 use crate::sequential::Sequential;
-use crate::store::testbed::{Plan, Testbed};
+use crate::store::client::Client;
 use crate::target::Backing as _;
 use crate::{caches, local_disk, procstat};
 
@@ -55,12 +57,11 @@ enum Reader {
 
 /// Measures a file of `mebibytes` with the programs in `old` and with our own, and reports that.
 pub(super) fn run(old: &Path, mebibytes: usize, rounds: usize, options: &Options) -> Result<()> {
-    check_old(old)?;
     let (Variant { read_on, compress, mtu }, paths) = (options.variant, &options.chosen.paths);
     let bytes = (mebibytes * CHUNK_BYTES) as u64;
     FreeSpace::of(&paths.dir).require(2 * u64::from(REPLICAS) * bytes, "--mebibytes")?;
     let mut own = vec![("old", Some(old), None), ("new", None, None)];
-    own.extend(compress.then_some(("compress", None, Some("compress"))));
+    own.extend(compress.then_some(("compress", None, Some("-ocompress"))));
     let mut cases = Vec::from_iter(own.iter().map(|&(name, ..)| name.to_owned()));
     let wanted = options.chosen.network_peers().context("--old takes only peers with servers")?;
     let dir = paths.temporary()?;
@@ -72,8 +73,6 @@ pub(super) fn run(old: &Path, mebibytes: usize, rounds: usize, options: &Options
         mounts.push(peers.mount(peer, &parent).with_context(|| peer.name())?.0);
         cases.push(peer.name().to_owned());
     }
-    let (durability, mode) = (Durability::Sync, MountMode::default());
-    let plan = Plan { parent: paths.dir.clone(), replicas: REPLICAS, durability, mode };
     let (read, caches) = match read_on {
         None if caches::drop_kernel_caches() => ("read, cold", "dropped"),
         None => ("read, cold", "kept: dropping needs root"),
@@ -85,11 +84,10 @@ pub(super) fn run(old: &Path, mebibytes: usize, rounds: usize, options: &Options
         let turn = match own.get(case) {
             Some(&(_, programs, option)) => {
                 // A new cluster has no memory and no garbage from the round before.
-                let mut testbed = Testbed::unmounted(&plan, programs)?;
-                if let Some(option) = option {
-                    testbed.add_mount_option(option);
-                }
-                on_cluster(testbed, mebibytes, read_on)?
+                let programs = programs.map(Path::to_owned);
+                let deployment = Deployment::start(&paths.dir, |it| UpOptions { programs, ..it })?;
+                let mount = Mount { arguments: option.as_slice(), ..Mount::on("mnt") };
+                on_cluster(deployment, mount, mebibytes, read_on)?
             }
             None => on_peer(&mut mounts[case - own.len()], mebibytes)?,
         };
@@ -116,34 +114,32 @@ pub(super) fn run(old: &Path, mebibytes: usize, rounds: usize, options: &Options
 
 /// Returns the [`QUANTITIES`] of the write and of the read.
 fn on_cluster(
-    mut testbed: Testbed,
+    mut deployment: Deployment,
+    mount: Mount<'_>,
     mebibytes: usize,
     reader: Option<Reader>,
 ) -> Result<[Vec<f64>; 2]> {
     if let Some(Reader::Other) = reader {
-        for id in 0..REPLICAS {
-            testbed.cluster().set_options(id, &[&format!("--cache={}", mebibytes.div_ceil(4))])?;
-            testbed.cluster().restart(id)?;
-        }
+        deployment.restart_with(&[&format!("--cache={}", mebibytes.div_ceil(4))])?;
     }
-    testbed.remount()?;
-    let (dir, bytes) = (testbed.point().join("new"), (mebibytes * CHUNK_BYTES) as u64);
+    let (dir, bytes) = (deployment.mount(mount)?.join("new"), (mebibytes * CHUNK_BYTES) as u64);
     fs::create_dir(&dir)?;
     let file = Sequential::new(&dir, mebibytes);
-    let write = measure(&testbed.pids(), bytes, || {
+    let write = measure(&deployment.pids(), bytes, || {
         let rate = file.write()?;
-        testbed.settle(&testbed.admin()?).map(|()| rate)
+        checkpoint::settle(&deployment, &Client::connect_as(&deployment, "admin")?).map(|()| rate)
     })?;
     if reader.is_none() {
-        testbed.remount()?;
+        deployment.remount(mount)?;
         caches::drop_kernel_caches();
     }
     let read = if let Some(Reader::Other) = reader {
-        let (other, mut pids) = (testbed.other_mount()?, testbed.cluster().pids());
+        let (other, mut pids) =
+            (deployment.mount_apart(Mount { name: "other", ..mount })?, deployment.cluster.pids());
         pids.extend(other.process().pid());
         measure(&pids, bytes, || file.seen_in(&other.point().join("new")).read(Duration::MAX))?
     } else {
-        measure(&testbed.pids(), bytes, || file.read(Duration::MAX))?
+        measure(&deployment.pids(), bytes, || file.read(Duration::MAX))?
     };
     Ok([write.into(), read.into()])
 }

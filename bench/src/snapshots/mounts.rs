@@ -9,18 +9,19 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use bftfs_dev::wait_until;
+use bftfs_dev::{UpOptions, wait_until};
 use bftfs_fs::Operation;
 use bftfs_fs::history::{HistoryChange, MANUAL_MAX};
 
 use super::{KEEP_SECS, Options, Part, take};
 use crate::andrew::{self, Phase};
-use crate::clusters::REPLICAS;
+use crate::deployment::{Deployment, Mount};
 use crate::figure::{Figure, compare, timed};
 use crate::fill::Noise;
 use crate::interrupt;
-use crate::store::testbed::Testbed;
+use crate::store::client::Client;
 
+const MOUNT: Mount<'_> = Mount::on("mnt");
 const TREE: &str = "tree";
 const LOG: &str = "logs/log";
 const DIRECTORY_FILES: usize = 50;
@@ -36,69 +37,66 @@ pub(super) fn measure(options: &Options, figures: &mut Vec<Figure>) -> Result<()
         return Ok(());
     }
     let sources = andrew::choose_tree(options.tree.as_deref())?;
-    let (mut cases, mut testbeds) = (Vec::new(), Vec::new());
+    let (mut cases, mut deployments) = (Vec::new(), Vec::new());
     let old = options.old.as_deref().map(|old| ("old".into(), Some(old), false));
     let kept = format!("{} snapshots", options.snapshots);
     let new = [("no snapshot".into(), None, false), (kept, None, true)];
     for (case, programs, has_snapshots) in old.into_iter().chain(new) {
         eprintln!("setting up: {case}");
-        let testbed = set_up(options, programs, has_snapshots)?;
+        let deployment = set_up(options, programs, has_snapshots)?;
         cases.push(case);
-        testbeds.push(testbed);
+        deployments.push(deployment);
     }
     if options.has(Part::Fsync) {
-        figures.extend(writes(options, &cases, &testbeds, true)?);
-        figures.extend(writes(options, &cases, &testbeds, false)?);
+        figures.extend(writes(options, &cases, &deployments, true)?);
+        figures.extend(writes(options, &cases, &deployments, false)?);
     }
     if options.has(Part::Andrew) {
         figures.extend(compare("Andrew, until durable", &cases, options.runs, |run, case| {
-            let root = testbeds[case].point().join(format!("andrew-{run}"));
-            timed(&testbeds[case].pids(), || {
+            let root = deployments[case].point().join(format!("andrew-{run}"));
+            timed(&deployments[case].pids(), || {
                 Phase::ALL.into_iter().try_for_each(|phase| phase.run(&sources, &root))?;
-                sync(&root)
+                Ok(File::open(&root)?.sync_all()?)
             })
         })?);
     }
     if options.has(Part::Tar) {
-        let testbed = testbeds.last_mut().expect("the one with snapshots");
+        let deployment = deployments.last_mut().expect("the one with snapshots");
         // The first read of a live file changes its atime, which would flatter the snapshot.
-        tar(testbed.point(), options.files)?;
+        tar(deployment.point(), options.files)?;
         let cases = ["live".into(), format!("oldest of {}", options.snapshots)];
         figures.extend(compare("tar c on a new mount", &cases, options.runs, |_, case| {
-            testbed.remount()?;
-            let dir = testbed.point().join([".", ".snapshots/0"][case]);
-            timed(&testbed.pids(), || tar(&dir, options.files))
+            deployment.remount(MOUNT)?;
+            let dir = deployment.point().join([".", ".snapshots/0"][case]);
+            timed(&deployment.pids(), || tar(&dir, options.files))
         })?);
     }
     Ok(())
 }
 
-fn file(testbed: &Testbed, number: usize) -> PathBuf {
-    testbed.point().join(format!("{TREE}/{}/{number}", number / DIRECTORY_FILES))
-}
-
-fn sync(dir: &Path) -> Result<()> {
-    Ok(File::open(dir)?.sync_all()?)
+fn file(deployment: &Deployment, number: usize) -> PathBuf {
+    deployment.point().join(format!("{TREE}/{}/{number}", number / DIRECTORY_FILES))
 }
 
 /// Starts a cluster and writes the tree. Before each snapshot, whether it is taken or not, another
 /// share of the files is written anew: the oldest one has nearly nothing of the live tree.
-fn set_up(options: &Options, old: Option<&Path>, has_snapshots: bool) -> Result<Testbed> {
-    let mut testbed = Testbed::unmounted(&options.plan(REPLICAS), old)?;
-    testbed.remount()?;
-    let (admin, noise) = (testbed.admin()?, Noise::new(0));
+fn set_up(options: &Options, old: Option<&Path>, has_snapshots: bool) -> Result<Deployment> {
+    let programs = old.map(Path::to_owned);
+    let mut deployment = Deployment::start(&options.paths.dir, |it| UpOptions { programs, ..it })?;
+    deployment.mount(MOUNT)?;
+    let (admin, noise) = (Client::connect_as(&deployment, "admin")?, Noise::new(0));
     let write = |path: PathBuf, chunk: usize| -> Result<()> {
         interrupt::check()?;
         fs::create_dir_all(path.parent().expect("it is below the mount point"))?;
         Ok(fs::write(path, noise.chunk(chunk as u64, FILE_BYTES))?)
     };
-    write(testbed.point().join(LOG), 0)?;
-    (0..options.files).try_for_each(|number| write(file(&testbed, number), number))?;
+    write(deployment.point().join(LOG), 0)?;
+    (0..options.files).try_for_each(|number| write(file(&deployment, number), number))?;
     for step in 0..options.snapshots {
         for number in (step..options.files).step_by(options.snapshots) {
-            write(file(&testbed, number), options.files + number)?;
+            write(file(&deployment, number), options.files + number)?;
         }
-        sync(testbed.point())?;
+        deployment.sync()?;
         admin.order(match has_snapshots {
             false => Operation::Null,
             true if step < MANUAL_MAX => take(step),
@@ -111,7 +109,7 @@ fn set_up(options: &Options, old: Option<&Path>, has_snapshots: bool) -> Result<
     }
     let has_all = || admin.history().is_ok_and(|it| it.snapshots.len() >= options.snapshots);
     ensure!(!has_snapshots || wait_until(PATIENCE, has_all), "the schedules take no snapshots");
-    Ok(testbed)
+    Ok(deployment)
 }
 
 /// Appends to one file, or overwrites the beginning of one file after the other. That is the worst
@@ -119,18 +117,18 @@ fn set_up(options: &Options, old: Option<&Path>, has_snapshots: bool) -> Result<
 fn writes(
     options: &Options,
     cases: &[String],
-    testbeds: &[Testbed],
+    deployments: &[Deployment],
     append: bool,
 ) -> Result<Vec<Figure>> {
     let (count, noise) = (options.writes, Noise::new(1));
     let what = format!("{count} × {} and fsync", if append { "append" } else { "overwrite" });
     compare(&what, cases, options.short_runs(), |run, case| {
-        let testbed = &testbeds[case];
-        timed(&testbed.pids(), || {
+        let deployment = &deployments[case];
+        timed(&deployment.pids(), || {
             for number in run * count..(run + 1) * count {
                 let path = match append {
-                    true => testbed.point().join(LOG),
-                    false => file(testbed, number % options.files),
+                    true => deployment.point().join(LOG),
+                    false => file(deployment, number % options.files),
                 };
                 let mut file = File::options().write(true).append(append).open(path)?;
                 file.write_all(&noise.chunk(number as u64, WRITE_BYTES))?;

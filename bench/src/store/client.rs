@@ -5,39 +5,49 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use bftfs_client::{Connection, undelegated};
-use bftfs_dev::DevCluster;
 use bftfs_fs::history::History;
 use bftfs_fs::{Call, Credentials, Ino, Operation, Response};
 use bftfs_net::ClientHandle;
 use bftfs_proto::client::How;
+
+use crate::deployment::Deployment;
 
 /// Time limit of an operation.
 const DEADLINE: Duration = Duration::from_secs(120);
 
 /// A client of the replicas with root's credentials.
 #[derive(Clone, Debug)]
-pub(crate) struct Client(Connection);
+pub(crate) struct Client {
+    /// For its counters.
+    pub handle: ClientHandle,
+    connection: Connection,
+}
 
 impl Client {
-    /// Connects, and waits until the replicas answer.
+    /// Connects as the cluster's first client, and waits until the replicas answer.
     ///
     /// # Errors
     /// If they do not answer in time.
-    pub(super) fn connect(cluster: &DevCluster, name: &str) -> Result<Self> {
-        let [file, certificate, key] = cluster.client_files(name);
-        let client = ClientHandle::spawn(&file, &certificate, &key)?;
-        let readiness = client.ready_blocking(DEADLINE);
+    pub(crate) fn connect(deployment: &Deployment) -> Result<Self> {
+        Self::connect_as(deployment, deployment.cluster.first_client())
+    }
+
+    /// The same as another client. The administrator's name is `admin`.
+    pub(crate) fn connect_as(deployment: &Deployment, name: &str) -> Result<Self> {
+        let [file, certificate, key] = deployment.cluster.client_files(name);
+        let handle = ClientHandle::spawn(&file, &certificate, &key)?;
+        let readiness = handle.ready_blocking(DEADLINE);
         ensure!(readiness.is_ready(), "{readiness}");
-        Ok(Self(Connection::new(&client, DEADLINE, undelegated(DEADLINE))))
+        Ok(Self { connection: Connection::new(&handle, DEADLINE, undelegated(DEADLINE)), handle })
     }
 
     /// Executes an ordered null operation.
-    pub(super) fn null(&self) -> Result<()> {
+    pub(crate) fn null(&self) -> Result<()> {
         self.ask(Operation::Null, How::Ordered).map(drop)
     }
 
     /// Writes `data` at the beginning of the file.
-    pub(super) fn write(&self, ino: Ino, data: &[u8]) -> Result<()> {
+    pub(crate) fn write(&self, ino: Ino, data: &[u8]) -> Result<()> {
         let operation =
             Operation::Write { ino, offset: 0, append: false, data: data.to_vec().into() };
         match self.ask(operation, How::Ordered)? {
@@ -47,7 +57,7 @@ impl Client {
     }
 
     /// Returns the inode of a name. This is a fast read, which takes no sequence number.
-    pub(super) fn lookup(&self, parent: Ino, name: &str) -> Result<Ino> {
+    pub(crate) fn lookup(&self, parent: Ino, name: &str) -> Result<Ino> {
         let found = self.ask(Operation::Lookup { parent, name: bytes(name) }, How::Read);
         ino(found.with_context(|| format!("cannot find {name}"))?)
     }
@@ -64,9 +74,9 @@ impl Client {
         self.ask(operation, How::Ordered)
     }
 
-    fn ask(&self, operation: Operation, how: How) -> Result<Response> {
+    pub(crate) fn ask(&self, operation: Operation, how: How) -> Result<Response> {
         let call = Call { credentials: Credentials::default(), operation };
-        self.0.call(call, how)?.map_err(|errno| anyhow!("the replica returned {errno:?}"))
+        self.connection.call(call, how)?.map_err(|errno| anyhow!("the replica returned {errno:?}"))
     }
 }
 
@@ -74,7 +84,7 @@ fn bytes<T: From<Vec<u8>>>(text: &str) -> T {
     T::from(text.as_bytes().to_vec())
 }
 
-pub(super) fn ino(reply: Response) -> Result<Ino> {
+pub(crate) fn ino(reply: Response) -> Result<Ino> {
     match reply {
         Response::Attributes(attributes) => Ok(attributes.ino),
         other => unexpected(&other),

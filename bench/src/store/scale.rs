@@ -10,20 +10,24 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use bftfs_config::input::parse_duration;
-use bftfs_dev::{Durability, Garage, MountMode};
+use bftfs_dev::{Durability, Garage, UpOptions};
 use clap::{Args, ValueEnum};
 use rustix::process::Signal;
 use serde::Serialize;
 
 use super::files::{DIRECTORY_FILES, Op, Population};
-use super::testbed::{Plan, Testbed};
+use crate::checkpoint::{self, WATCHED};
+use crate::deployment::{Deployment, Mount};
 use crate::figure::{self, Figure, compare_quantities, compare_steps, timed, up_to};
-use crate::{interrupt, output, procstat};
+use crate::store::client::Client;
+use crate::wait::Wait;
+use crate::{output, procstat};
 
 const NOTES: &str = "Peak bytes are resident memory. bench/README.md describes the rows.";
 const COSTS: [&str; 3] = ["wall seconds", "CPU seconds", "peak bytes"];
 /// Time limit for a replica to end, including its last writes.
-const STOP_TIMEOUT: Duration = Duration::from_secs(600);
+const FOR_STOP: Wait = Wait { timeout: Duration::from_secs(600), ..Wait::SHORT };
+const MOUNT: Mount<'_> = Mount::on("mnt");
 const FILES_MAX: u64 = 1_000_000_000;
 const MEBIBYTES_MAX: u64 = 1 << 24;
 
@@ -75,17 +79,16 @@ enum Part {
 }
 
 impl Options {
-    fn plan(&self, replicas: u32, durability: Durability) -> Plan {
-        Plan { parent: self.paths.dir.clone(), replicas, durability, mode: MountMode::default() }
+    fn start(&self, replicas: u32, durability: Durability) -> Result<Deployment> {
+        Deployment::start(&self.paths.dir, |options| UpOptions { replicas, durability, ..options })
     }
 
-    /// An unmounted cluster with a checkpoint of so many files. Its mount will cache nothing.
-    fn populated(&self, replicas: u32, files: usize) -> Result<(Testbed, Population)> {
-        let mut testbed = Testbed::unmounted(&self.plan(replicas, Durability::Replicated), None)?;
-        testbed.add_mount_option("cache=none");
-        let population = seed::populate(&testbed, files.next_multiple_of(DIRECTORY_FILES))?;
-        testbed.settle(&testbed.client()?)?;
-        Ok((testbed, population))
+    /// An unmounted cluster with a checkpoint of so many files.
+    fn populated(&self, replicas: u32, files: usize) -> Result<(Deployment, Population)> {
+        let deployment = self.start(replicas, Durability::Replicated)?;
+        let population = seed::populate(&deployment, files.next_multiple_of(DIRECTORY_FILES))?;
+        checkpoint::settle(&deployment, &Client::connect(&deployment)?)?;
+        Ok((deployment, population))
     }
 
     fn check_sample(&self, files: usize) -> Result<()> {
@@ -116,7 +119,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     outcome
 }
 
-fn cases(trees: &[(Testbed, Population); 2]) -> [String; 2] {
+fn cases(trees: &[(Deployment, Population); 2]) -> [String; 2] {
     trees.each_ref().map(|(_, population)| format!("{} files", population.files()))
 }
 
@@ -126,38 +129,38 @@ fn many_files(options: &Options, figures: &mut Vec<Figure>) -> Result<()> {
     let mut trees = [options.populated(1, files / 100)?, options.populated(1, files)?];
     let steps = ["start", "first lookups", "warm lookups"];
     figures.extend(compare_quantities(steps, COSTS, &cases(&trees), runs, |_, case| {
-        let (testbed, population) = &trees[case];
-        let started = [restart(testbed)?, procstat::cpu_time(&testbed.pids())?.as_secs_f64()];
-        let client = testbed.client()?;
-        let lookups = || timed(&testbed.pids(), || population.look_up(&client, sample));
-        let costs = |[wall, cpu]: [f64; 2]| peak(testbed.pid()?).map(|peak| [wall, cpu, peak]);
+        let (deployment, population) = &trees[case];
+        let started = [restart(deployment)?, procstat::cpu_time(&deployment.pids())?.as_secs_f64()];
+        let client = Client::connect(deployment)?;
+        let lookups = || timed(&deployment.pids(), || population.look_up(&client, sample));
+        let costs =
+            |[wall, cpu]: [f64; 2]| peak(deployment.pid(WATCHED)?).map(|peak| [wall, cpu, peak]);
         Ok(vec![costs(started)?, costs(lookups()?)?, costs(lookups()?)?])
     })?);
 
     trees[0] = options.populated(1, files / 1000)?;
-    trees.iter_mut().try_for_each(|(testbed, _)| testbed.remount())?;
+    for (deployment, _) in &mut trees {
+        deployment.mount(Mount { arguments: &["-o", "cache=none"], ..MOUNT })?;
+    }
     figures.extend(compare_steps(Op::ALL.map(Op::name), &cases(&trees), runs, |run, case| {
-        let (testbed, population) = &trees[case];
+        let (deployment, population) = &trees[case];
         // The lookups have warmed the first sample.
-        let calls = |op| population.call(op, testbed.point(), 1 + run, sample);
-        Op::ALL.into_iter().map(|op| timed(&testbed.pids(), || calls(op))).collect()
+        let calls = |op| population.call(op, deployment.point(), 1 + run, sample);
+        Op::ALL.into_iter().map(|op| timed(&deployment.pids(), || calls(op))).collect()
     })?);
-    let memory = |_, case: usize| Ok(vec![[peak(trees[case].0.pid()?)?]]);
+    let memory = |_, case: usize| Ok(vec![[peak(trees[case].0.pid(WATCHED)?)?]]);
     figures.extend(compare_quantities(["all calls"], ["peak bytes"], &cases(&trees), 1, memory)?);
     Ok(())
 }
 
 /// Stops the replica cleanly and starts it. Returns the seconds from the start to its first answer.
-fn restart(testbed: &Testbed) -> Result<f64> {
-    let (process, stop) = (testbed.process()?, Instant::now());
+fn restart(deployment: &Deployment) -> Result<f64> {
+    let process = deployment.cluster.replica(WATCHED)?;
     process.signal(Signal::TERM)?;
-    while !process.ended_within(Duration::from_millis(100)) {
-        interrupt::check()?;
-        ensure!(stop.elapsed() < STOP_TIMEOUT, "the replica does not end within {STOP_TIMEOUT:?}");
-    }
+    FOR_STOP.until("the replica does not end", || Ok(process.pid().is_none()))?;
     let start = Instant::now();
-    testbed.start()?;
-    let client = testbed.client()?;
+    deployment.cluster.restart(WATCHED)?;
+    let client = Client::connect(deployment)?;
     client.null()?;
     Ok(start.elapsed().as_secs_f64())
 }

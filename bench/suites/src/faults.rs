@@ -7,9 +7,10 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use bftfs_adversary::Role;
 use bftfs_dev::harness::bytes::Bytes;
+use bftfs_dev::harness::deployment::{Deployment, Mount};
 use bftfs_dev::harness::progress::Progress;
 use bftfs_dev::harness::{machine, output};
-use bftfs_dev::say;
+use bftfs_dev::{MountMode, UpOptions, say};
 use clap::Args;
 use serde_json::json;
 
@@ -20,7 +21,6 @@ mod lie;
 mod load;
 pub mod rehearse;
 mod report;
-mod testbed;
 mod wiped;
 
 use report::Report;
@@ -112,6 +112,13 @@ impl FaultsOptions {
     }
 }
 
+/// Starts four replicas below `parent`, and a mount in strict mode.
+fn deploy(parent: &Path, choose: impl FnOnce(UpOptions) -> UpOptions) -> Result<Deployment> {
+    let mut deployment = Deployment::start(parent, choose)?;
+    deployment.mount(Mount { mode: MountMode::Strict, ..Mount::on("mnt") })?;
+    Ok(deployment)
+}
+
 /// Runs the measurements, prints their tables and writes their file.
 ///
 /// # Errors
@@ -128,22 +135,22 @@ pub fn run(options: &FaultsOptions) -> Result<()> {
         ("state_bytes", json!(options.state_bytes)),
         ("cluster", json!("4 replicas, strict, durability sync")),
     ]);
-    let dir = options.paths.temporary()?;
+    let dir = &options.paths.dir;
     let mut report = Report::new(settings);
     if options.wants(Part::Kill) {
-        report.kill = Some(kill::measure(dir.path(), options.kills.into())?);
+        report.kill = Some(kill::measure(dir, options.kills.into())?);
     }
     if options.wants(Part::Away) {
-        report.away = Some(away::measure(dir.path(), options.absences, options.operations)?);
+        report.away = Some(away::measure(dir, options.absences, options.operations)?);
     }
     if options.wants(Part::Wiped) {
-        report.wiped = Some(wiped::measure(dir.path(), options.wipes, options.state_bytes)?);
+        report.wiped = Some(wiped::measure(dir, options.wipes, options.state_bytes)?);
     }
     if options.wants(Part::Disk) {
-        report.disk = Some(disk::measure(dir.path(), options.crashes)?);
+        report.disk = Some(disk::measure(dir, options.crashes)?);
     }
     if options.wants(Part::Lie) {
-        measure_lies(options, dir.path(), &mut report)?;
+        measure_lies(options, dir, &mut report)?;
     }
     say(report.tables());
     options.paths.write(&report)

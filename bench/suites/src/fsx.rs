@@ -9,15 +9,16 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use bftfs_dev::harness::deployment::{Deployment, Mount};
 use bftfs_dev::harness::machine;
 use bftfs_dev::harness::output::{RunPaths, table};
 use bftfs_dev::harness::progress::Progress;
-use bftfs_dev::{MountGuard, MountMode, say};
+use bftfs_dev::{MountMode, say};
 use clap::{Args, ValueEnum};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::common::Testbed;
+use crate::LIKE_A_DISK;
 use crate::limited::{Finished, run};
 use crate::tool;
 
@@ -30,7 +31,7 @@ const RUN_LIMIT: Duration = Duration::from_secs(600);
 /// Operations of the run that detects whether the mount supports an operation.
 const TRIAL_OPERATIONS: u64 = 40;
 /// The file of 256 KiB stays delegated, but each block that was only written is dropped.
-const LITTLE_MEMORY: &[&str] = &["--own-bytes", "400K", "-o", "cache=all"];
+const LITTLE_MEMORY: &[&str] = &[LIKE_A_DISK, "--own-bytes", "400K", "-o", "cache=all"];
 const ASYNC_WRITE: &str = "async-write";
 
 /// Operations that every mount must support.
@@ -54,14 +55,17 @@ enum Mode {
 }
 
 impl Mode {
-    /// Its name, and the mode and the arguments of its mount.
-    fn mount(self) -> (&'static str, MountMode, &'static [&'static str]) {
-        let named = |mode: MountMode, arguments: &'static [_]| (mode.name(), mode, arguments);
+    /// Its mount, which has its name.
+    fn mount(self) -> Mount<'static> {
+        let mount =
+            |mode: MountMode, arguments| Mount { mode, arguments, ..Mount::on(mode.name()) };
         match self {
-            Self::Strict => named(MountMode::Strict, &[]),
-            Self::Relatime => named(MountMode::Relatime, &[]),
-            Self::RoLookup => named(MountMode::RoLookup, LITTLE_MEMORY),
-            Self::AsyncWrite => (ASYNC_WRITE, MountMode::Relatime, &["-o", "async_write"]),
+            Self::Strict => mount(MountMode::Strict, &[LIKE_A_DISK]),
+            Self::Relatime => mount(MountMode::Relatime, &[LIKE_A_DISK]),
+            Self::RoLookup => mount(MountMode::RoLookup, LITTLE_MEMORY),
+            Self::AsyncWrite => {
+                Mount { arguments: &[LIKE_A_DISK, "-oasync_write"], ..Mount::on(ASYNC_WRITE) }
+            }
         }
     }
 }
@@ -108,35 +112,30 @@ struct Exercise {
 /// If fsx cannot run, or it failed in a mode.
 pub fn exercise(options: &FsxOptions) -> Result<()> {
     let program = tool::installed("fsx", VERSION)?;
-    let testbed = Testbed::start(&options.paths)?;
+    options.paths.check()?;
+    let mut deployment = Deployment::start(&options.paths.dir, |defaults| defaults)?;
     let modes = if options.modes.is_empty() { Mode::value_variants() } else { &options.modes };
     let seeds = options.operations.div_ceil(RUN_OPERATIONS);
     let progress = Progress::new(modes.len() * usize::try_from(seeds)?);
     let mut settings = machine::describe();
     settings.extend([("fsx", json!(VERSION)), ("seed", json!(options.seed))]);
     // All modes run concurrently on one file system, which gives the replicas more to agree on.
-    let mut mounts = Vec::new();
-    for mode in modes {
-        let (name, mode, arguments) = mode.mount();
-        mounts.push((name, testbed.mount_with(name, mode, arguments)?));
-    }
+    let mount = |mode: &Mode| Ok((mode.mount().name, deployment.mount(mode.mount())?));
+    let mounts = modes.iter().map(mount).collect::<Result<Vec<_>>>()?;
     let exercises = thread::scope(|scope| {
-        let begin = |(mode, mount): &(_, MountGuard)| {
-            let (mode, point) = (*mode, mount.point().to_owned());
-            let (program, testbed, progress) = (&program, &testbed, &progress);
+        let begin = |(mode, point): (&'static str, PathBuf)| {
+            let (program, deployment, progress) = (&program, &deployment, &progress);
             scope.spawn(move || {
-                let fsx = Fsx::new(program, testbed, &point, mode)?;
+                let fsx = Fsx::new(program, deployment, &point, mode)?;
                 Ok((mode, fsx.exercise(options, progress, mode)?))
             })
         };
-        let running: Vec<_> = mounts.iter().map(begin).collect();
+        let running: Vec<_> = mounts.into_iter().map(begin).collect();
         running.into_iter().map(|one| one.join().expect("it does not panic")).collect()
     });
     let exercises: Result<_> = exercises;
     let report = Report { settings, modes: exercises? };
-    for (_, mount) in mounts {
-        mount.unmount()?;
-    }
+    deployment.unmount()?;
     drop(progress);
     say(report.table());
     options.paths.write(&report)?;
@@ -177,13 +176,13 @@ struct Fsx<'a> {
 
 impl<'a> Fsx<'a> {
     /// Uses a new directory on the mount, or for [`ASYNC_WRITE`] the root, which is not delegated.
-    fn new(program: &'a Path, testbed: &Testbed, mount: &Path, mode: &str) -> Result<Self> {
+    fn new(program: &'a Path, deployment: &Deployment, mount: &Path, mode: &str) -> Result<Self> {
         let dir = mount.join(mode);
         fs::create_dir(&dir).with_context(|| format!("cannot make {}", dir.display()))?;
         let file = if mode == ASYNC_WRITE { mount.join("file") } else { dir.join("file") };
         // A stat after each write would send it before another can join it.
         let settings = if mode == ASYNC_WRITE { "nosizechecks = true\n" } else { "" };
-        let logs = testbed.cluster.directory(&format!("log-{mode}"))?;
+        let logs = deployment.cluster.directory(&format!("log-{mode}"))?;
         Ok(Self { program, file, logs, settings })
     }
 

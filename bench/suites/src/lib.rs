@@ -8,7 +8,6 @@
 //! does not support are detected at run time and reported, neither as failures nor as passes.
 //! [`faults`] makes replicas crash, lie and return.
 
-mod common;
 mod ext4;
 pub mod faults;
 mod features;
@@ -18,4 +17,8 @@ pub mod pjdfstest;
 mod tool;
 pub mod workloads;
 
-pub use common::Unavailable;
+pub use tool::Unavailable;
+
+/// The options of a mount that stands for a local disk: for all users, with devices and set-user-ID
+/// programs.
+const LIKE_A_DISK: &str = "-oallow_other,suid,dev";

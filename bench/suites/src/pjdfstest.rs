@@ -8,6 +8,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use bftfs_dev::harness::deployment::{Deployment, Mount};
 use bftfs_dev::harness::machine;
 use bftfs_dev::harness::output::{RunPaths, table};
 use bftfs_dev::{MountMode, say};
@@ -15,7 +16,7 @@ use clap::Args;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::common::Testbed;
+use crate::LIKE_A_DISK;
 use crate::ext4::Ext4;
 use crate::limited::run;
 use crate::tool;
@@ -75,10 +76,11 @@ struct Report {
 /// If it cannot run, or a case passes on ext4 and not on bftfs.
 pub fn run_both(options: &PjdfstestOptions) -> Result<()> {
     let program = tool::installed("pjdfstest", VERSION)?;
-    let testbed = Testbed::start(&options.paths)?;
+    options.paths.check()?;
+    let mut deployment = Deployment::start(&options.paths.dir, |defaults| defaults)?;
     let suite = Suite { program, filter: options.filter.clone(), minutes: options.minutes };
 
-    let local = testbed.cluster.directory("ext4")?;
+    let local = deployment.cluster.directory("ext4")?;
     let own = Ext4::mount(&local);
     if let Err(error) = &own {
         eprintln!(
@@ -86,11 +88,12 @@ pub fn run_both(options: &PjdfstestOptions) -> Result<()> {
             options.paths.dir.display()
         );
     }
-    let mount = testbed.mount_as("mnt", options.mode, &remounter(&testbed)?)?;
-    let ext4 = suite.run_on(&local, own.is_ok(), &testbed.cluster.directory("log-ext4")?)?;
-    let bftfs =
-        suite.run_on(mount.point(), own.is_ok(), &testbed.cluster.directory("log-bftfs")?)?;
-    mount.unmount()?;
+    // mount(8) finds the helper program by the subtype.
+    let arguments = &[LIKE_A_DISK, &format!("-osubtype={}", remounter(&deployment)?)];
+    let point = deployment.mount(Mount { mode: options.mode, arguments, ..Mount::on("mnt") })?;
+    let ext4 = suite.run_on(&local, own.is_ok(), &deployment.cluster.directory("log-ext4")?)?;
+    let bftfs = suite.run_on(&point, own.is_ok(), &deployment.cluster.directory("log-bftfs")?)?;
+    deployment.unmount()?;
 
     let mut settings = machine::describe();
     settings.extend([
@@ -111,8 +114,8 @@ pub fn run_both(options: &PjdfstestOptions) -> Result<()> {
 }
 
 /// Writes the helper for remounts. Returns its path, which serves as the file system's type.
-fn remounter(testbed: &Testbed) -> Result<String> {
-    let path = testbed.cluster.beside("remounter");
+fn remounter(deployment: &Deployment) -> Result<String> {
+    let path = deployment.cluster.beside("remounter");
     fs::write(&path, REMOUNTER)?;
     fs::set_permissions(&path, fs::Permissions::from_mode(0o755))?;
     path.into_os_string().into_string().ok().context("--dir: the path is not UTF-8")

@@ -1,12 +1,22 @@
 //! Test suites from crates.io.
 
-use std::env;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
+use std::{env, fmt};
 
 use anyhow::{Context as _, Result};
 
-use crate::common::Unavailable;
+/// A missing requirement that cannot be installed, so that a suite cannot run at all.
+#[derive(Debug)]
+pub struct Unavailable(String);
+
+impl fmt::Display for Unavailable {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for Unavailable {}
 
 /// Returns the program of the crate `name`. Installs it if it is missing.
 ///

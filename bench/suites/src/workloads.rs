@@ -7,14 +7,15 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
+use bftfs_dev::harness::deployment::{Deployment, Mount};
 use bftfs_dev::harness::output::RunPaths;
 use bftfs_dev::harness::progress::Progress;
 use bftfs_dev::harness::{local_disk, machine};
-use bftfs_dev::{MountGuard, MountMode, say};
+use bftfs_dev::{MountMode, say};
 use clap::Args;
 use serde_json::json;
 
-use crate::common::Testbed;
+use crate::LIKE_A_DISK;
 
 mod catalog;
 mod contents;
@@ -109,26 +110,28 @@ pub fn run(options: &WorkloadsOptions, write_lua: fn(&Path) -> Result<()>) -> Re
 /// The directories for the workloads: a local one, and one of a cluster with two mounts.
 #[derive(Debug)]
 struct Workspace {
-    mounts: [MountGuard; 2],
+    points: [PathBuf; 2],
     local: PathBuf,
     shell: Shell,
-    testbed: Testbed,
+    deployment: Deployment,
 }
 
 impl Workspace {
     /// Starts a cluster and mounts it.
     fn new(options: &WorkloadsOptions, write_lua: fn(&Path) -> Result<()>) -> Result<Self> {
-        let testbed = Testbed::start(&options.paths)?;
-        let input = testbed.cluster.directory("input")?;
+        options.paths.check()?;
+        let mut deployment = Deployment::start(&options.paths.dir, |defaults| defaults)?;
+        let input = deployment.cluster.directory("input")?;
         write_lua(&input.join("lua"))?;
-        let shell = Shell::new(&input, &testbed.cluster.directory("logs")?, options.full)?;
-        let mounts =
-            [testbed.mount("mnt", options.mode)?, testbed.mount("mnt-other", options.mode)?];
-        for mount in &mounts {
-            fs::set_permissions(mount.point(), fs::Permissions::from_mode(0o755))?;
+        let shell = Shell::new(&input, &deployment.cluster.directory("logs")?, options.full)?;
+        let mount = Mount { mode: options.mode, arguments: &[LIKE_A_DISK], ..Mount::on("mnt") };
+        let points =
+            [deployment.mount(mount)?, deployment.mount(Mount { name: "mnt-other", ..mount })?];
+        for point in &points {
+            fs::set_permissions(point, fs::Permissions::from_mode(0o755))?;
         }
-        let local = testbed.cluster.directory("local")?;
-        Ok(Self { mounts, local, shell, testbed })
+        let local = deployment.cluster.directory("local")?;
+        Ok(Self { points, local, shell, deployment })
     }
 
     /// Runs one workload in both directories in turn, `runs` times or until it fails.
@@ -137,7 +140,7 @@ impl Workspace {
         if !missing.is_empty() {
             return Ok(Row::none(State::Missing, missing.join(", ")));
         }
-        let [one, two] = self.mounts.each_ref().map(MountGuard::point);
+        let [one, two] = self.points.each_ref().map(PathBuf::as_path);
         let mut unsupported = Vec::new();
         for feature in workload.wants {
             if !feature.is_supported(one, two)? {
@@ -180,11 +183,9 @@ impl Workspace {
         Ok(done)
     }
 
-    fn close(self) -> Result<()> {
-        for mount in self.mounts {
-            mount.unmount()?;
-        }
-        self.testbed.cluster.down()
+    fn close(mut self) -> Result<()> {
+        self.deployment.unmount()?;
+        self.deployment.cluster.down()
     }
 }
 

@@ -1,33 +1,17 @@
-//! What tests and benchmarks need of a cluster: a temporary directory, clients and counters.
+//! What tests and benchmarks need of a cluster: directories, clients and counters.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context as _, Result};
 
-use super::{DevCluster, UpOptions};
+use super::DevCluster;
 use crate::binaries::command;
 use crate::mount::{self, MountMode, MountRequest};
 use crate::status::Counters;
 
 impl DevCluster {
-    /// Starts a cluster in a new directory below `parent`, which every user may enter. Dropping
-    /// the cluster removes that directory. `choose` is given the default options.
-    ///
-    /// # Errors
-    /// As [`up`](Self::up), and if the directory cannot be made.
-    pub fn temporary(parent: &Path, choose: impl FnOnce(UpOptions) -> UpOptions) -> Result<Self> {
-        let top = tempfile::Builder::new().prefix("bftfs-bench-").tempdir_in(parent);
-        let top =
-            top.with_context(|| format!("cannot make a directory in {}", parent.display()))?;
-        fs::set_permissions(top.path(), fs::Permissions::from_mode(0o755))?;
-        let mut cluster = Self::up(&choose(UpOptions::new(&top.path().join("cluster"))))?;
-        cluster.temporary = Some(top);
-        Ok(cluster)
-    }
-
     /// A path beside the cluster's directory.
     #[must_use]
     pub fn beside(&self, name: &str) -> PathBuf {
@@ -54,6 +38,12 @@ impl DevCluster {
             self.directory(name)?;
         }
         Ok(MountRequest::new(&point, mode))
+    }
+
+    /// The client that mounts unless another is named.
+    #[must_use]
+    pub fn first_client(&self) -> &str {
+        &self.settings.client
     }
 
     /// What a client connects with: the cluster file, its certificate and its key.

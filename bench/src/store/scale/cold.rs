@@ -9,12 +9,14 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use bftfs_dev::{BucketFault, Durability, Garage, write_private};
 
-use super::Options;
 use super::mock::Mock;
+use super::{MOUNT, Options};
+use crate::checkpoint;
+use crate::deployment::{Deployment, Mount};
 use crate::figure::{Figure, compare_quantities};
 use crate::procstat;
 use crate::sequential::Sequential;
-use crate::store::testbed::Testbed;
+use crate::store::client::Client;
 
 const REPLICAS: u32 = 4;
 /// The contents are so many times as large as the local packs, and as the caches.
@@ -27,7 +29,7 @@ const PAUSE: Duration = Duration::from_millis(20);
 
 pub(super) fn measure(options: &Options) -> Result<Vec<Figure>> {
     let size = options.cold_contents;
-    let dir = tempfile::Builder::new().prefix("bftfs-bench-").tempdir_in(&options.paths.dir)?;
+    let dir = options.paths.temporary()?;
     let garage = Garage::start(&dir.path().join("garage"))?;
     let proxy = garage.proxy()?;
     let (mock, mock_settings) = Mock::start(dir.path().join("mock"), options.delay)?;
@@ -43,11 +45,11 @@ pub(super) fn measure(options: &Options) -> Result<Vec<Figure>> {
     let quantities = ["rate", "mean fsync seconds", "from the bucket per byte", "CPU seconds"];
     let sent = |case: usize| [0, proxy.read_bytes(), mock.read_bytes()][case];
     compare_quantities(["sequential read"], quantities, &cases, options.runs, |_, case| {
-        let (testbed, file) = &mut sites[case];
-        testbed.remount()?;
-        let pids = testbed.pids();
+        let (deployment, file) = &mut sites[case];
+        deployment.remount(MOUNT)?;
+        let pids = deployment.pids();
         let (before, cpu) = (sent(case), procstat::cpu_time(&pids)?);
-        let (rate, fsync) = read_beside_fsyncs(testbed, file)?;
+        let (rate, fsync) = read_beside_fsyncs(deployment, file)?;
         let cpu = procstat::cpu_time(&pids)?.saturating_sub(cpu).as_secs_f64();
         Ok(vec![[rate, fsync, (sent(case) - before) as f64 / (size << 20) as f64, cpu]])
     })
@@ -58,7 +60,7 @@ pub(super) fn filled_cold(
     options: &Options,
     file: &Path,
     settings: &str,
-) -> Result<(Testbed, Sequential)> {
+) -> Result<(Deployment, Sequential)> {
     write_private(file, &format!("{settings}scrub_rate = 0"))?;
     let site = filled_small(options, &[&format!("--cold={}", file.display())])?;
     wait_until_cold(&site.0, ((options.cold_contents as u64) << 20) / OVERSIZE as u64)?;
@@ -66,7 +68,7 @@ pub(super) fn filled_cold(
 }
 
 /// A cluster with small caches and packs.
-fn filled_small(options: &Options, flags: &[&str]) -> Result<(Testbed, Sequential)> {
+fn filled_small(options: &Options, flags: &[&str]) -> Result<(Deployment, Sequential)> {
     let size = options.cold_contents;
     ensure!(size >= MEBIBYTES_MIN, "--cold-contents must be at least {MEBIBYTES_MIN}");
     let cache = format!("--cache={}", (size / OVERSIZE).min(128));
@@ -74,27 +76,24 @@ fn filled_small(options: &Options, flags: &[&str]) -> Result<(Testbed, Sequentia
     filled(options, &[&[&cache[..], &packs], flags].concat())
 }
 
-pub(super) fn filled(options: &Options, flags: &[&str]) -> Result<(Testbed, Sequential)> {
-    let mut testbed = Testbed::unmounted(&options.plan(REPLICAS, Durability::Sync), None)?;
+pub(super) fn filled(options: &Options, flags: &[&str]) -> Result<(Deployment, Sequential)> {
+    let mut deployment = options.start(REPLICAS, Durability::Sync)?;
     let bytes = (options.cold_contents as u64) << 20;
-    testbed.space().require(2 * u64::from(REPLICAS) * bytes, "the contents")?;
-    for id in 0..REPLICAS {
-        testbed.cluster().set_options(id, flags)?;
-        testbed.cluster().restart(id)?;
-    }
-    testbed.remount()?;
-    let dir = testbed.point().join("large");
+    deployment.space().require(2 * u64::from(REPLICAS) * bytes, "the contents")?;
+    deployment.restart_with(flags)?;
+    let dir = deployment.mount(MOUNT)?.join("large");
     fs::create_dir(&dir)?;
     let file = Sequential::new(&dir, options.cold_contents);
     file.write()?;
-    testbed.unmount()?;
-    testbed.settle(&testbed.client()?)?;
-    Ok((testbed, file))
+    deployment.unmount()?;
+    checkpoint::settle(&deployment, &Client::connect(&deployment)?)?;
+    Ok((deployment, file))
 }
 
 /// Makes checkpoints until no replica has more than `local_bytes` of packs on its disk.
-fn wait_until_cold(testbed: &Testbed, local_bytes: u64) -> Result<()> {
-    let (cluster, client, start) = (testbed.cluster(), testbed.client()?, Instant::now());
+fn wait_until_cold(deployment: &Deployment, local_bytes: u64) -> Result<()> {
+    let (cluster, client, start) =
+        (&deployment.cluster, Client::connect(deployment)?, Instant::now());
     for id in 0..REPLICAS {
         loop {
             let files = fs::read_dir(cluster.data_dir(id).join("store"))?.flatten();
@@ -105,15 +104,15 @@ fn wait_until_cold(testbed: &Testbed, local_bytes: u64) -> Result<()> {
             }
             let goes_on = cold.problem.is_none() && start.elapsed() < TIMEOUT;
             ensure!(goes_on, "replica {id} keeps {bytes} bytes on its disk: {cold:?}");
-            testbed.settle(&client)?;
+            checkpoint::settle(deployment, &client)?;
         }
     }
     Ok(())
 }
 
 /// Returns the rate of the read, and the mean time of another mount's 4 KiB with fsync meanwhile.
-fn read_beside_fsyncs(testbed: &Testbed, file: &Sequential) -> Result<(f64, f64)> {
-    let other = testbed.other_mount()?;
+fn read_beside_fsyncs(deployment: &Deployment, file: &Sequential) -> Result<(f64, f64)> {
+    let other = deployment.mount_apart(Mount::on("other"))?;
     let small = File::create(other.point().join("small"))?;
     small.sync_all()?;
     thread::scope(|scope| {

@@ -15,10 +15,10 @@ use bftfs_proto::{Digest, Tree, codec};
 use bftfs_store::data::{self, Opened};
 use bftfs_store::{DataOptions, NewCheckpoint, Owner, SyncPolicy, system};
 
+use crate::deployment::Deployment;
 use crate::interrupt;
 use crate::progress::Progress;
 use crate::store::files::Population;
-use crate::store::testbed::Testbed;
 
 /// Operations between two checkpoints. Their pages take some tens of MiB.
 const CHECKPOINT_OPERATIONS: u64 = 200_000;
@@ -26,16 +26,16 @@ const CHECKPOINT_OPERATIONS: u64 = 200_000;
 const AGE: Duration = Duration::from_secs(10);
 
 /// Replaces the state of a new cluster by one with so many files.
-pub(super) fn populate(testbed: &Testbed, files: usize) -> Result<Population> {
-    let (cluster, progress) = (testbed.cluster(), Progress::new(1));
+pub(super) fn populate(deployment: &Deployment, files: usize) -> Result<Population> {
+    let (cluster, progress) = (&deployment.cluster, Progress::new(1));
     progress.begin(&format!("making {files} files"));
     cluster.down()?;
-    let (mut state, mut operations) = (State::new(testbed)?, 0_u64);
+    let (mut state, mut operations) = (State::new(deployment)?, 0_u64);
     let population = Population::made_by(files, |operation| {
         operations += 1;
         if operations.is_multiple_of(CHECKPOINT_OPERATIONS) {
             interrupt::check()?;
-            testbed.space().check()?;
+            deployment.space().check()?;
             state.store()?;
         }
         state.execute(operation)
@@ -56,8 +56,8 @@ struct State {
 }
 
 impl State {
-    fn new(testbed: &Testbed) -> Result<Self> {
-        let cluster = testbed.cluster();
+    fn new(deployment: &Deployment) -> Result<Self> {
+        let cluster = &deployment.cluster;
         let file = ClusterFile::load(&cluster.cluster_file())?;
         let (options, mut replicas) = (DataOptions::new(SyncPolicy::Always), Vec::new());
         for replica in 0..cluster.replicas() {

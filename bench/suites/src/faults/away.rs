@@ -2,17 +2,18 @@
 
 use std::fs;
 use std::path::Path;
-use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
+use bftfs_dev::harness::deployment::Deployment;
 use bftfs_dev::harness::progress::Progress;
 use bftfs_dev::harness::stats::Summary;
+use bftfs_dev::harness::wait::Wait;
 use rustix::process::Signal;
 use serde::Serialize;
 
+use super::deploy;
 use super::load::Load;
-use super::testbed::{Testbed, wait_for};
 
 /// The replica that is absent, and one that is then stopped to prove that the first participates.
 const AWAY: u32 = 3;
@@ -44,32 +45,28 @@ pub(super) fn measure(dir: &Path, times: u16, operations: u64) -> Result<Away> {
 }
 
 fn once(dir: &Path, missed: u64) -> Result<(f64, u64)> {
-    let testbed = Testbed::new(dir, [].into())?;
-    testbed.settle()?;
-    testbed.cluster.kill(AWAY)?;
-    let asked = || testbed.mount.counters().ok()?.operations();
-    let before = asked().context("the mount counts no operations")?;
-    let load = Load::start(testbed.mount.point())?;
-    // However long it takes.
-    while asked().is_some_and(|now| now < before + missed) {
-        bftfs_dev::harness::interrupt::check()?;
-        thread::sleep(Duration::from_millis(100));
-    }
+    let deployment = deploy(dir, |defaults| defaults)?;
+    deployment.catch_up()?;
+    deployment.cluster.kill(AWAY)?;
+    let (before, load) = (deployment.operations()?, Load::start(deployment.point())?);
+    let wait = Wait { timeout: Duration::MAX, interval: Duration::from_millis(100) };
+    wait.until("the load does not end", || Ok(deployment.operations()? >= before + missed))?;
     load.stop()?;
-    let target = testbed.executed()?;
+    let target = deployment.executed()?;
     let start = Instant::now();
-    testbed.cluster.restart(AWAY)?;
-    let counters = testbed.wait_for(AWAY, target)?;
+    deployment.cluster.restart(AWAY)?;
+    let counters = deployment.wait_for(AWAY, target)?;
     let took = start.elapsed().as_secs_f64();
-    check_participation(&testbed, OTHER)?;
+    check_participation(&deployment, OTHER)?;
     Ok((took, counters.bytes_received))
 }
 
 /// Checks that a replica participates: with `other` stopped, no quorum exists without it.
-pub(super) fn check_participation(testbed: &Testbed, other: u32) -> Result<()> {
-    testbed.cluster.replica(other)?.signal(Signal::STOP)?;
-    let proof = testbed.mount.point().join("proof");
-    let written = wait_for("nothing can be written", || fs::write(&proof, "proof").ok());
-    testbed.cluster.replica(other)?.signal(Signal::CONT)?;
+pub(super) fn check_participation(deployment: &Deployment, other: u32) -> Result<()> {
+    deployment.cluster.replica(other)?.signal(Signal::STOP)?;
+    let proof = deployment.point().join("proof");
+    let written =
+        Wait::SHORT.until("nothing can be written", || Ok(fs::write(&proof, "proof").is_ok()));
+    deployment.cluster.replica(other)?.signal(Signal::CONT)?;
     written
 }

@@ -11,15 +11,17 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use anyhow::{Result, anyhow, ensure};
-use bftfs_dev::harness::interrupt;
+use anyhow::{Result, anyhow, bail, ensure};
+use bftfs_dev::harness::deployment::Deployment;
 use bftfs_dev::harness::progress::Progress;
+use bftfs_dev::harness::wait::Wait;
+use bftfs_dev::harness::{interrupt, program};
 use fastrand::Rng;
 use rustix::mount::UnmountFlags;
 use rustix::process::Signal;
 use serde::Serialize;
 
-use super::testbed::{Testbed, run_command, wait_for};
+use super::deploy;
 
 /// Number of writing threads.
 const WRITERS: u64 = 4;
@@ -53,15 +55,15 @@ pub(super) struct Disks {
 
 /// Kills random sets of replicas `kills` times.
 pub(super) fn measure(dir: &Path, kills: u32) -> Result<Disks> {
-    let testbed = Testbed::new(dir, [].into())?;
-    let work = testbed.mount.point().join("disks");
+    let deployment = deploy(dir, |defaults| defaults)?;
+    let work = deployment.point().join("disks");
     fs::create_dir(&work)?;
     let writers: Vec<Writer> = (0..WRITERS).map(|id| Writer::start(&work, id)).collect();
     let progress = Progress::new(kills as usize);
     let (mut random, mut all_at_once) = (Rng::with_seed(0x5eed), 0);
     for kill in 1..=kills {
         interrupt::check()?;
-        let n = testbed.cluster.replicas();
+        let n = deployment.cluster.replicas();
         // Every fifth time all processes die, as in a power failure.
         let set =
             if kill.is_multiple_of(5) { (1 << n) - 1 } else { 1 + random.u64(..(1 << n) - 1) };
@@ -70,30 +72,30 @@ pub(super) fn measure(dir: &Path, kills: u32) -> Result<Disks> {
         progress.begin(&label);
         thread::sleep(Duration::from_millis(random.u64(..400)));
         for id in &victims {
-            testbed.cluster.replica(*id)?.signal(Signal::KILL)?;
+            deployment.cluster.replica(*id)?.signal(Signal::KILL)?;
         }
         all_at_once += u32::from(victims.len() == n as usize);
         thread::sleep(Duration::from_millis(random.u64(..200)));
         for id in &victims {
-            testbed.cluster.restart(*id)?;
+            deployment.cluster.restart(*id)?;
         }
         for writer in &writers {
             let before = writer.acknowledged();
-            wait_for("no write is acknowledged", || {
-                (writer.acknowledged() > before || writer.has_ended()).then_some(())
+            Wait::SHORT.until("no write is acknowledged", || {
+                Ok(writer.acknowledged() > before || writer.has_ended())
             })?;
             writer.compare(kill.is_multiple_of(FULL_COMPARISON_KILLS));
         }
         progress.end(&label);
     }
-    let filled = fill_one(&testbed)?;
+    let filled = fill_one(&deployment)?;
     let (mut acknowledged_bytes, mut compared_bytes) = (0, 0);
     for writer in writers {
         let (acknowledged, compared) = writer.stop()?;
         acknowledged_bytes += acknowledged;
         compared_bytes += compared;
     }
-    testbed.settle()?;
+    deployment.catch_up()?;
     Ok(Disks { kills, all_at_once, acknowledged_bytes, compared_bytes, filled })
 }
 
@@ -228,21 +230,17 @@ impl WriterFiles {
         }
         let path = self.path(number);
         let mut found = vec![0; usize::try_from(safe)?];
-        wait_for(&format!("{} cannot be read", path.display()), || {
+        Wait::SHORT.until(&format!("{} cannot be read", path.display()), || {
             match File::open(&path).and_then(|file| file.read_exact_at(&mut found, 0)) {
-                Ok(()) => Some(Ok(())),
                 // These are definite answers, not a missing quorum.
                 Err(error)
                     if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::UnexpectedEof) =>
                 {
-                    Some(Err(anyhow!(
-                        "{}: {error}, but {safe} bytes were acknowledged",
-                        path.display()
-                    )))
+                    bail!("{}: {error}, but {safe} bytes were acknowledged", path.display())
                 }
-                Err(_) => None,
+                read => Ok(read.is_ok()),
             }
-        })??;
+        })?;
         let wrong = found.iter().zip(self.contents(number, 0, safe)).position(|(a, b)| *a != b);
         ensure!(wrong.is_none(), "{} is wrong at byte {wrong:?} of {safe}", path.display());
         self.compared += safe;
@@ -252,40 +250,37 @@ impl WriterFiles {
 
 /// Fills the disk of one replica, which must end, and resume when there is space. Returns false
 /// without root.
-fn fill_one(testbed: &Testbed) -> Result<bool> {
+fn fill_one(deployment: &Deployment) -> Result<bool> {
     if !rustix::process::geteuid().is_root() {
         eprintln!("skipped: filling a disk needs root, to mount a small one");
         return Ok(false);
     }
     const ID: u32 = 3;
-    let (data, aside) = (
-        testbed.cluster.replica_dir(ID).join("data"),
-        testbed.cluster.replica_dir(ID).join("aside"),
-    );
-    testbed.cluster.kill(ID)?;
+    let (data, aside) =
+        (deployment.cluster.data_dir(ID), deployment.cluster.replica_dir(ID).join("aside"));
+    deployment.cluster.kill(ID)?;
     fs::rename(&data, &aside)?;
     fs::create_dir(&data)?;
     let small = SmallDisk::mount(&data)?;
-    run_command(Command::new("cp").arg("-a").arg(aside.join(".")).arg(&data))?;
+    program::run(Command::new("cp").arg("-a").arg(aside.join(".")).arg(&data))?;
     fs::set_permissions(&data, fs::Permissions::from_mode(0o700))?;
-    testbed.cluster.restart(ID)?;
+    deployment.cluster.restart(ID)?;
     let filler = data.join("filler");
     let fill = || io::copy(&mut io::repeat(1), &mut File::create(&filler)?);
     ensure!(fill().is_err(), "the small disk did not fill up");
-    wait_for("the replica with a full disk has not ended", || {
-        testbed.cluster.status_of(ID).pid.is_none().then_some(())
-    })?;
+    Wait::SHORT
+        .until("the replica with a full disk runs on", || Ok(deployment.pid(ID).is_err()))?;
     fs::remove_file(filler)?;
-    testbed.cluster.restart(ID)?;
-    testbed.settle()?;
+    deployment.cluster.restart(ID)?;
+    deployment.catch_up()?;
     // Copy the data back, so that nothing remains mounted.
-    testbed.cluster.replica(ID)?.stop()?;
+    deployment.cluster.replica(ID)?.stop()?;
     fs::remove_dir_all(&aside)?;
-    run_command(Command::new("cp").arg("-a").arg(&data).arg(&aside))?;
+    program::run(Command::new("cp").arg("-a").arg(&data).arg(&aside))?;
     drop(small);
     fs::remove_dir(&data)?;
     fs::rename(&aside, &data)?;
-    testbed.cluster.restart(ID)?;
+    deployment.cluster.restart(ID)?;
     Ok(true)
 }
 
@@ -294,7 +289,7 @@ struct SmallDisk(PathBuf);
 
 impl SmallDisk {
     fn mount(point: &Path) -> Result<Self> {
-        run_command(
+        program::run(
             Command::new("mount").args(["-t", "tmpfs", "-o", SMALL_DISK, "bftfs-bench"]).arg(point),
         )?;
         Ok(Self(point.to_owned()))

@@ -11,8 +11,8 @@ use bftfs_proto::config::LEASE_NANOS;
 use rustix::process::Signal;
 use serde::Serialize;
 
+use super::deploy;
 use super::load::{Load, longest_pause};
-use super::testbed::Testbed;
 
 /// Time without faults between two kills.
 const RECOVERY_TIME: Duration = Duration::from_millis(500);
@@ -33,23 +33,23 @@ pub(super) struct Killed {
 
 /// Kills the primary `kills` times. Each one is restarted before the next is killed.
 pub(super) fn measure(dir: &Path, kills: usize) -> Result<Killed> {
-    let testbed = Testbed::new(dir, [].into())?;
-    let load = Load::start(testbed.mount.point())?;
+    let deployment = deploy(dir, |defaults| defaults)?;
+    let load = Load::start(deployment.point())?;
     let progress = Progress::new(kills);
     let mut moments = Vec::with_capacity(kills);
     for number in 1..=kills {
-        testbed.settle()?;
+        deployment.catch_up()?;
         thread::sleep(RECOVERY_TIME);
-        let primary = testbed.cluster.latest()?.primary;
+        let primary = deployment.cluster.latest()?.primary;
         let label = format!("kill {number}: replica {primary}");
         progress.begin(&label);
         let moment = Instant::now();
-        testbed.cluster.replica(primary)?.signal(Signal::KILL)?;
+        deployment.cluster.replica(primary)?.signal(Signal::KILL)?;
         let resumed = load.resumed(moment)?;
         progress.end(&format!("{label}: {:.0} ms", ms(resumed)));
         moments.push((moment, resumed));
         thread::sleep(RECOVERY_TIME);
-        testbed.cluster.restart(primary)?;
+        deployment.cluster.restart(primary)?;
         thread::sleep(LEASE);
     }
     let done = load.stop()?;

@@ -7,15 +7,15 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 use bftfs_adversary::Role;
-use bftfs_dev::Lie;
 use bftfs_dev::harness::interrupt;
+use bftfs_dev::{Lie, UpOptions};
 use rustix::process::Signal;
 use serde::Serialize;
 
 use super::Position;
+use super::deploy;
 use super::kill::ms;
 use super::load::{Load, longest_pause, rate};
-use super::testbed::Testbed;
 
 /// Time for caches and connections to warm up.
 const WARM_UP: Duration = Duration::from_secs(1);
@@ -84,25 +84,25 @@ fn attempt(
         Position::Backup => 2,
     };
     let lie = Lie { role: role.to_string(), on_signal: true };
-    let testbed = Testbed::new(dir, [(id, lie)].into())?;
-    let load = Load::start(testbed.mount.point())?;
+    let deployment = deploy(dir, |options| UpOptions { byzantine: [(id, lie)].into(), ..options })?;
+    let load = Load::start(deployment.point())?;
     pause(WARM_UP)?;
     let mut spans = Vec::new();
     for turn in 0..turns {
         let correct = Instant::now();
         pause(window)?;
-        if turn == 0 && testbed.cluster.latest()?.view != 0 {
+        if turn == 0 && deployment.cluster.latest()?.view != 0 {
             return Ok(None);
         }
         let faulty = Instant::now();
-        testbed.cluster.replica(id)?.signal(Signal::USR1)?;
+        deployment.cluster.replica(id)?.signal(Signal::USR1)?;
         pause(window)?;
-        testbed.cluster.replica(id)?.signal(Signal::USR1)?;
+        deployment.cluster.replica(id)?.signal(Signal::USR1)?;
         spans.push(Spans { correct, faulty, end: Instant::now() });
     }
     let Spans { faulty, end, .. } = spans[0];
     let resumed = load.resumed(faulty)?;
-    let views = testbed.cluster.latest()?.view;
+    let views = deployment.cluster.latest()?.view;
     let done = load.stop()?;
     let mean = |span: fn(&Spans) -> (Instant, Instant)| {
         let rates = spans.iter().map(span).map(|(from, to)| rate(&done, from, to));

@@ -10,9 +10,8 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
+use bftfs_dev::harness::wait::Wait;
 use parking_lot::Mutex;
-
-use super::testbed::wait_for;
 
 /// Number of threads of a load.
 pub(super) const WORKERS: usize = 4;
@@ -73,7 +72,7 @@ impl Load {
     /// Waits for a successful call that started at `moment` or later. Returns the time from
     /// `moment` to its end.
     pub(super) fn resumed(&self, moment: Instant) -> Result<Duration> {
-        wait_for("no call succeeds", || resumed(&self.log.lock().done, moment))
+        Wait::SHORT.find("no call succeeds", || Ok(resumed(&self.log.lock().done, moment)))
     }
 
     /// Stops the load and returns the successful calls in order.

@@ -7,12 +7,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use bftfs_dev::harness::output;
-use bftfs_dev::say;
+use bftfs_dev::harness::wait::Wait;
+use bftfs_dev::{UpOptions, say};
 use clap::Args;
 use serde_json::{Value, json};
 
+use super::deploy;
 use super::load::{Load, longest_pause};
-use super::testbed::{Testbed, wait_for};
 
 /// Time in which users work undisturbed, before and after.
 const CALM: Duration = Duration::from_secs(1);
@@ -37,19 +38,20 @@ pub struct RehearseOptions {
 /// If a call of a user failed, or the cluster is not whole in the end.
 pub fn run(options: &RehearseOptions) -> Result<()> {
     options.paths.check()?;
-    let testbed = Testbed::of(&options.paths.dir, [].into(), options.old.clone())?;
-    let (cluster, load) = (&testbed.cluster, Load::start(testbed.mount.point())?);
+    let deployment =
+        deploy(&options.paths.dir, |it| UpOptions { programs: options.old.clone(), ..it })?;
+    let (cluster, load) = (&deployment.cluster, Load::start(deployment.point())?);
     thread::sleep(CALM);
     let start = Instant::now();
     for id in 0..cluster.replicas() {
         cluster.install(id, None)?;
         cluster.restart(id)?;
-        wait_for(&format!("replica {id} does not become ready"), || {
-            let counters = cluster.status_of(id).counters?;
-            counters.other.get("unready").is_some_and(Value::is_null).then_some(())
+        Wait::SHORT.until(&format!("replica {id} does not become ready"), || {
+            let counters = cluster.status_of(id).counters;
+            Ok(counters.is_some_and(|it| it.other.get("unready").is_some_and(Value::is_null)))
         })?;
     }
-    testbed.settle()?;
+    deployment.catch_up()?;
     let mended_s = start.elapsed().as_secs_f64();
     thread::sleep(CALM);
     let waited_ms = longest_pause(&load.stop()?, start, Instant::now()).as_secs_f64() * 1e3;

@@ -8,20 +8,22 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use anyhow::{Context as _, Result, anyhow, ensure};
 use bftfs_dev::harness::bytes::Bytes;
+use bftfs_dev::harness::deployment::Deployment;
 use bftfs_dev::harness::fill::{self, CHUNK_BYTES};
 use bftfs_dev::harness::free_space::FreeSpace;
 use bftfs_dev::harness::interrupt;
 use bftfs_dev::harness::stats::Summary;
+use bftfs_dev::harness::wait::Wait;
 use bftfs_dev::{Counters, ReplicaReport};
 use bftfs_proto::config::CHECKPOINT_INTERVAL_SEQS;
 use serde::Serialize;
 use serde_json::Value;
 
 use super::away::check_participation;
+use super::deploy;
 use super::load::{Load, rate};
-use super::testbed::{Testbed, wait_for};
 
 /// The replica that loses its disk, and one that is then stopped to prove that the first
 /// participates.
@@ -76,16 +78,17 @@ struct Milestone {
 pub(super) fn measure(dir: &Path, times: u16, state: Bytes) -> Result<Wiped> {
     let space = FreeSpace::of(dir);
     space.require(state.0 * DISK_FACTOR, &format!("four replicas with {state} of files"))?;
-    let testbed = Testbed::new(dir, [].into())?;
+    let deployment = deploy(dir, |defaults| defaults)?;
     let files = usize::try_from(state.0)?.div_ceil(CHUNK_BYTES);
-    fill::chunk_files("files of 1 MiB", testbed.mount.point(), 0..files, &space)?;
-    advance_stable_checkpoint(&testbed)?;
-    testbed.settle()?;
-    let state_bytes = testbed.used()?;
+    fill::chunk_files("files of 1 MiB", deployment.point(), 0..files, &space)?;
+    advance_stable_checkpoint(&deployment)?;
+    deployment.catch_up()?;
+    let statvfs = rustix::fs::statvfs(deployment.point())?;
+    let state_bytes = statvfs.f_blocks.saturating_sub(statvfs.f_bfree) * statvfs.f_frsize;
     let mut losses = Vec::new();
     for time in 1..=times {
         eprintln!("loss {time}: {} of state", Bytes(state_bytes));
-        let loss = once(&testbed, time)?;
+        let loss = once(&deployment, time)?;
         eprintln!(
             "loss {time}: state complete after {:.2} s and {}, votes after {:.2} s",
             loss.state.seconds,
@@ -110,34 +113,33 @@ pub(super) fn measure(dir: &Path, times: u16, state: Bytes) -> Result<Wiped> {
 
 /// Executes operations until the files are covered by a stable checkpoint of every replica. Then
 /// the recovered replica must fetch them as state: the others no longer have the requests.
-fn advance_stable_checkpoint(testbed: &Testbed) -> Result<()> {
-    let (seq, start) = (testbed.executed()?, Instant::now());
-    let path = testbed.mount.point().join("since");
+fn advance_stable_checkpoint(deployment: &Deployment) -> Result<()> {
+    let seq = deployment.executed()?;
+    let path = deployment.point().join("since");
     let stable = |replica: ReplicaReport| replica.counters.map_or(0, |c| c.last_stable);
-    while testbed.cluster.status().into_iter().map(stable).min() < Some(seq) {
-        interrupt::check()?;
-        ensure!(start.elapsed() < TIMEOUT, "no checkpoint after {seq} becomes stable");
+    let wait = Wait { timeout: TIMEOUT, interval: Duration::ZERO };
+    wait.until(&format!("no checkpoint after {seq} becomes stable"), || {
         fs::write(&path, "since").with_context(|| format!("cannot write {}", path.display()))?;
-    }
-    Ok(())
+        Ok(deployment.cluster.status().into_iter().map(stable).min() >= Some(seq))
+    })
 }
 
-fn once(testbed: &Testbed, time: u16) -> Result<Loss> {
-    let work = testbed.mount.point().join(format!("load-{time}"));
+fn once(deployment: &Deployment, time: u16) -> Result<Loss> {
+    let work = deployment.point().join(format!("load-{time}"));
     fs::create_dir(&work).with_context(|| format!("cannot make {}", work.display()))?;
     let load = Load::paced(&work, LOAD_PAUSE)?;
-    testbed.cluster.kill(WIPED)?;
-    let data = testbed.cluster.replica_dir(WIPED).join("data");
+    deployment.cluster.kill(WIPED)?;
+    let data = deployment.cluster.data_dir(WIPED);
     fs::remove_dir_all(&data).with_context(|| format!("cannot remove {}", data.display()))?;
 
-    let target = testbed.executed()?;
+    let target = deployment.executed()?;
     let (start, stop_watching) = (Instant::now(), AtomicBool::new(false));
     let (state, voting) = thread::scope(|scope| {
-        let watcher = scope.spawn(|| wait_for_state(testbed, target, start, &stop_watching));
+        let watcher = scope.spawn(|| wait_for_state(deployment, target, start, &stop_watching));
         let print_step = |step: &str| eprintln!("replica {WIPED}: {step}");
         let recovered =
-            testbed.cluster.recover_within(WIPED, TIMEOUT, interrupt::check, print_step);
-        let voting = recovered.and_then(|()| milestone(start, &status(testbed)?));
+            deployment.cluster.recover_within(WIPED, TIMEOUT, interrupt::check, print_step);
+        let voting = recovered.and_then(|()| milestone(start, &status(deployment)?));
         stop_watching.store(voting.is_err(), Ordering::Relaxed);
         let state = watcher.join().map_err(|_| anyhow!("the watcher panicked"))?;
         // Report the reason for the failure, not the watcher's abort.
@@ -146,13 +148,14 @@ fn once(testbed: &Testbed, time: u16) -> Result<Loss> {
     })?;
     let end = Instant::now();
     let load_rate = rate(&load.stop()?, start, end);
-    check_participation(testbed, OTHER)?;
-    testbed.settle()?;
+    check_participation(deployment, OTHER)?;
+    deployment.catch_up()?;
     Ok(Loss { state, voting, load_rate })
 }
 
-fn status(testbed: &Testbed) -> Result<Counters> {
-    wait_for("the replica does not answer", || testbed.cluster.status_of(WIPED).counters)
+fn status(deployment: &Deployment) -> Result<Counters> {
+    Wait::SHORT
+        .find("the replica does not answer", || Ok(deployment.cluster.status_of(WIPED).counters))
 }
 
 fn milestone(start: Instant, counters: &Counters) -> Result<Milestone> {
@@ -165,17 +168,16 @@ fn milestone(start: Instant, counters: &Counters) -> Result<Milestone> {
 /// Waits until the replica has executed what the others had at the start, and lags behind them by
 /// at most a checkpoint interval.
 fn wait_for_state(
-    testbed: &Testbed,
+    deployment: &Deployment,
     target: u64,
     start: Instant,
     stop_watching: &AtomicBool,
 ) -> Result<Milestone> {
     let mut last_message = start;
-    while start.elapsed() < TIMEOUT {
-        if stop_watching.load(Ordering::Relaxed) {
-            bail!("the recovery failed");
-        }
-        let counters = testbed.cluster.status_of(WIPED).counters;
+    let wait = Wait { timeout: TIMEOUT, interval: POLL };
+    wait.find(&format!("replica {WIPED} does not get the state"), || {
+        ensure!(!stop_watching.load(Ordering::Relaxed), "the recovery failed");
+        let counters = deployment.cluster.status_of(WIPED).counters;
         if last_message.elapsed() >= PROGRESS_INTERVAL
             && let Some(counters) = &counters
         {
@@ -183,13 +185,12 @@ fn wait_for_state(
             eprintln!("replica {WIPED}: {} received", Bytes(counters.bytes_received));
         }
         if let Some(counters) = counters.filter(|counters| has_state(counters, target))
-            && counters.last_executed + CHECKPOINT_INTERVAL_SEQS >= testbed.executed()?
+            && counters.last_executed + CHECKPOINT_INTERVAL_SEQS >= deployment.executed()?
         {
-            return milestone(start, &counters);
+            return milestone(start, &counters).map(Some);
         }
-        thread::sleep(POLL);
-    }
-    bail!("replica {WIPED} did not have the state within {TIMEOUT:?}")
+        Ok(None)
+    })
 }
 
 fn has_state(counters: &Counters, target: u64) -> bool {
