@@ -6,9 +6,9 @@ use anyhow::{Result, ensure};
 use bftfs_dev::Counters;
 use bftfs_proto::config::CHECKPOINT_INTERVAL_SEQS;
 
+use crate::client::Client;
 use crate::deployment::Deployment;
 use crate::procstat;
-use crate::store::client::Client;
 use crate::wait::Wait;
 
 /// The replica that is watched: the primary of the first view.

@@ -13,13 +13,13 @@ use crate::progress::Progress;
 use crate::{interrupt, machine, output};
 
 mod dimensions;
-mod lab;
 mod report;
+mod trial;
 mod work;
 
 use dimensions::{DIMENSIONS, Dimension};
-use lab::Trial;
 use report::Growth;
+use trial::Trial;
 
 /// The larger size as a multiple of the smaller one.
 const FACTOR: u64 = 10;

@@ -22,6 +22,8 @@ mod andrew;
 mod caches;
 #[cfg(feature = "full")]
 mod checkpoint;
+#[cfg(feature = "full")]
+mod client;
 mod clusters;
 mod columns;
 #[cfg(feature = "full")]
@@ -42,6 +44,8 @@ mod peers;
 mod procstat;
 #[cfg(feature = "full")]
 mod programs;
+#[cfg(feature = "full")]
+mod scale;
 #[cfg(feature = "full")]
 mod sequential;
 mod setting;

@@ -5,7 +5,7 @@ use bftfs_suites::{faults, fsx, pjdfstest, workloads};
 use clap::Subcommand;
 
 use crate::andrew::Tree;
-use crate::{far, growth, micro, programs, snapshots, store};
+use crate::{far, growth, micro, programs, scale, snapshots, store};
 
 /// Exit code for a suite that cannot run on this machine, as in Automake.
 pub(crate) const EXIT_SKIPPED: u8 = 77;
@@ -27,7 +27,7 @@ pub(crate) enum Other {
     /// The bytes that a replica writes for each byte that a user writes
     Store(store::Options),
     /// Replicas larger than their memory and their disks: many files, copies and cold packs
-    Scale(store::scale::Options),
+    Scale(scale::Options),
     /// Cost of snapshots: for other work, and to take and read them
     Snapshots(snapshots::Options),
     /// pjdfstest on ext4 and on a mount: POSIX conformance
@@ -47,7 +47,7 @@ pub(crate) fn run(command: Other) -> Result<()> {
         Other::Faults(options) => faults::run(&options),
         Other::Rehearse(options) => faults::rehearse::run(&options),
         Other::Store(options) => store::run(&options),
-        Other::Scale(options) => store::scale::run(&options),
+        Other::Scale(options) => scale::run(&options),
         Other::Snapshots(options) => snapshots::run(&options),
         Other::Pjdfstest(options) => pjdfstest::run_both(&options),
         Other::Fsx(options) => fsx::exercise(&options),

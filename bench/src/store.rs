@@ -13,17 +13,13 @@ use serde_json::json;
 
 use crate::bytes::{self, Bytes};
 use crate::checkpoint::{self, WATCHED};
+use crate::client::Client;
 use crate::deployment::{Deployment, Mount};
 use crate::figure::up_to;
 use crate::fill::{self, CHUNK_BYTES, Noise};
 use crate::free_space::FreeSpace;
 use crate::stats::Summary;
-use crate::store::client::Client;
 use crate::{interrupt, local_disk, machine, output, procstat};
-
-pub(crate) mod client;
-mod files;
-pub(crate) mod scale;
 
 /// Size of a small file and of an overwrite.
 const SMALL_BYTES: usize = 4096;

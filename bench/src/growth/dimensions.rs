@@ -15,7 +15,7 @@ use bftfs_fs::FILE_LOCKS_MAX;
 use nix::libc::{F_UNLCK, F_WRLCK};
 use rustix::fs::{Mode, SeekFrom, XattrFlags};
 
-use super::lab::Trial;
+use super::trial::Trial;
 use super::work::{self, contents, create, each, entry};
 use crate::fill::{CHUNK_BYTES, mix};
 use crate::program;

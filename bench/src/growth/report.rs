@@ -5,7 +5,7 @@ use std::fmt;
 use serde::Serialize;
 
 use super::dimensions::Dimension;
-use super::lab::{Cost, Phase};
+use super::trial::{Cost, Phase};
 use crate::output;
 
 /// A higher ratio is marked, if the work grows with the size.

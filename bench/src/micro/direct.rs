@@ -5,8 +5,8 @@ use bftfs_fs::{Operation, ROOT, Response};
 use bftfs_proto::client::How;
 
 use super::ops::Step;
+use crate::client::Client;
 use crate::deployment::Deployment;
-use crate::store::client::Client;
 use crate::target::{Backing, Counters, Target};
 
 /// An operation that a client sends to the replicas.

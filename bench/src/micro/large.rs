@@ -11,6 +11,7 @@ use serde_json::json;
 
 use super::Options;
 use crate::checkpoint;
+use crate::client::Client;
 use crate::clusters::REPLICAS;
 use crate::deployment::{Deployment, Mount};
 use crate::figure::{self, interleave, ratios};
@@ -18,7 +19,6 @@ use crate::fill::CHUNK_BYTES;
 use crate::free_space::FreeSpace;
 use crate::peers::{PeerMount, Peers};
 use crate::sequential::Sequential;
-use crate::store::client::Client;
 use crate::target::Backing as _;
 use crate::{caches, local_disk, procstat};
 

@@ -15,11 +15,11 @@ use bftfs_fs::history::{HistoryChange, MANUAL_MAX};
 
 use super::{KEEP_SECS, Options, Part, take};
 use crate::andrew::{self, Phase};
+use crate::client::Client;
 use crate::deployment::{Deployment, Mount};
 use crate::figure::{Figure, compare, timed};
 use crate::fill::Noise;
 use crate::interrupt;
-use crate::store::client::Client;
 
 const MOUNT: Mount<'_> = Mount::on("mnt");
 const TREE: &str = "tree";

@@ -15,10 +15,10 @@ use bftfs_proto::{Digest, Tree, codec};
 use bftfs_store::data::{self, Opened};
 use bftfs_store::{DataOptions, NewCheckpoint, Owner, SyncPolicy, system};
 
+use super::files::Population;
 use crate::deployment::Deployment;
 use crate::interrupt;
 use crate::progress::Progress;
-use crate::store::files::Population;
 
 /// Operations between two checkpoints. Their pages take some tens of MiB.
 const CHECKPOINT_OPERATIONS: u64 = 200_000;

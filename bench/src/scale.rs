@@ -3,6 +3,7 @@
 mod cold;
 mod copies;
 mod encryption;
+mod files;
 mod mock;
 mod seed;
 
@@ -15,13 +16,13 @@ use clap::{Args, ValueEnum};
 use rustix::process::Signal;
 use serde::Serialize;
 
-use super::files::{DIRECTORY_FILES, Op, Population};
 use crate::checkpoint::{self, WATCHED};
+use crate::client::Client;
 use crate::deployment::{Deployment, Mount};
 use crate::figure::{self, Figure, compare_quantities, compare_steps, timed, up_to};
-use crate::store::client::Client;
 use crate::wait::Wait;
 use crate::{output, procstat};
+use files::{DIRECTORY_FILES, Op, Population};
 
 const NOTES: &str = "Peak bytes are resident memory. bench/README.md describes the rows.";
 const COSTS: [&str; 3] = ["wall seconds", "CPU seconds", "peak bytes"];

@@ -12,11 +12,11 @@ use bftfs_dev::{BucketFault, Durability, Garage, write_private};
 use super::mock::Mock;
 use super::{MOUNT, Options};
 use crate::checkpoint;
+use crate::client::Client;
 use crate::deployment::{Deployment, Mount};
 use crate::figure::{Figure, compare_quantities};
 use crate::procstat;
 use crate::sequential::Sequential;
-use crate::store::client::Client;
 
 const REPLICAS: u32 = 4;
 /// The contents are so many times as large as the local packs, and as the caches.

@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result, ensure};
 use bftfs_fs::{FileType, Ino, Operation, ROOT, Response};
 
+use crate::client::{Client, ino};
 use crate::fill::Noise;
 use crate::interrupt;
-use crate::store::client::{Client, ino};
 
 /// Files per directory.
 pub(super) const DIRECTORY_FILES: usize = 10;

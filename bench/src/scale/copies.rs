@@ -14,9 +14,9 @@ use bftfs_proto::config::CHECKPOINT_INTERVAL_SEQS;
 
 use super::{COSTS, MOUNT, Options, cases, peak};
 use crate::checkpoint::{self, WATCHED};
+use crate::client::Client;
 use crate::deployment::Deployment;
 use crate::figure::{Figure, compare_quantities, timed};
-use crate::store::client::Client;
 use crate::wait::Wait;
 use crate::{fill, interrupt, procstat};
 
