@@ -11,7 +11,8 @@ use serde_json::json;
 use crate::caches::Caches;
 use crate::columns::{self, Chosen, USUAL};
 use crate::links::Links;
-use crate::{machine, output};
+use crate::machine;
+use crate::report::{check_writable, write};
 
 pub(crate) mod chart;
 mod comparison;
@@ -25,7 +26,6 @@ mod result;
 mod run;
 mod sentences;
 mod table;
-mod terminal;
 pub(crate) mod tree;
 
 use comparison::{DEFAULT_MOUNT, PAPER, PAPER_CLIENT};
@@ -83,7 +83,7 @@ fn default_columns(columns: Arg) -> Arg {
 pub(crate) fn run(options: &Options) -> Result<()> {
     let tree = tree::choose(options.tree.as_deref())?;
     for file in [&options.chosen.paths.json, &options.html].into_iter().flatten() {
-        output::check_writable(file)?;
+        check_writable(file)?;
     }
     let pinning = machine::pinning();
     let caches = Caches::choose(options.cold);
@@ -108,14 +108,12 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         ("copies", json!(plan.copies)),
         ("runs", json!(plan.runs)),
         ("caches", json!(plan.caches.describe())),
-        ("pinning", json!(pinning)),
         ("network", json!(network)),
         ("delay_seconds", json!(link.map(|link| link.delay.as_secs_f64()))),
         ("bits_per_second", json!(link.and_then(|link| link.rate))),
         ("targets", json!(setup.notes)),
     ]);
-    let names = setup.targets.iter().map(|target| target.name.clone());
-    let complete = names.zip(measured.samples);
+    let complete = setup.order().into_iter().zip(measured.samples);
     let (order, samples): (Vec<_>, Vec<_>) =
         complete.filter(|(name, _)| !measured.failed.contains_key(name)).unzip();
     let mut report = Report {
@@ -125,7 +123,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     };
     let busy = report.contention.is_some_and(|contention| contention.busy);
     report.comparisons = comparison::all(&report.columns, machine::cpus(), busy);
-    say(terminal::render(&report, detail));
+    say(table::render(&report, detail));
     say(format_args!(
         "Runs: {runs}; copies of the tree: {copies}; start of a phase: {}; {pinning}",
         caches.describe()
@@ -133,5 +131,5 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     say(format_args!("Network of bftfs: {network}"));
     drop(setup);
     options.chosen.paths.write(&report)?;
-    options.html.as_ref().map_or(Ok(()), |file| output::write(file, &html::render(&report)?))
+    options.html.as_ref().map_or(Ok(()), |file| write(file, &html::render(&report)?))
 }

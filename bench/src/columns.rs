@@ -13,12 +13,13 @@ use tempfile::TempDir;
 
 use crate::clusters::{self, ClusterColumn, Clusters, REPLICAS};
 use crate::guarantees::{self, Guarantees, ObservedGuarantees};
+use crate::interrupt;
 use crate::local_disk::{file_system, spread_subdirectories};
 use crate::passthrough::child::PassthroughChild;
 use crate::peers::{Peer, Peers};
+use crate::report::RunPaths;
 use crate::setting::{Setting, Settings};
 use crate::target::{External, Target};
-use crate::{interrupt, output};
 
 /// The columns of a benchmark that has no choice of its own.
 pub(crate) const USUAL: [&str; 3] = ["strict", "ro-lookup", "nr"];
@@ -56,7 +57,7 @@ pub(crate) struct Chosen {
     )]
     replicas: Vec<u32>,
     #[command(flatten)]
-    pub paths: output::RunPaths,
+    pub paths: RunPaths,
 }
 
 impl Chosen {
@@ -181,6 +182,13 @@ pub(crate) struct Setup {
     _testbed: Option<Testbed>,
     /// Removed last, because it contains the targets.
     _dir: TempDir,
+}
+
+impl Setup {
+    /// Returns the names of the targets, from left to right.
+    pub(crate) fn order(&self) -> Vec<String> {
+        self.targets.iter().map(|target| target.name.clone()).collect()
+    }
 }
 
 /// Sets up all requested targets.

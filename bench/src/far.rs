@@ -10,17 +10,16 @@ use bftfs_dev::testbed::{Isolation, Link, REPLICA_HOSTS, Testbed};
 use bftfs_dev::{UpOptions, say};
 use clap::{Args, ValueEnum, value_parser};
 use serde::Serialize;
-use serde_json::json;
 
 use crate::bytes::Bytes;
 use crate::deployment::Deployment;
 use crate::free_space::FreeSpace;
-use crate::{links, machine, output};
+use crate::links;
+use crate::report::{Report, RunPaths};
 
 mod limit;
 mod log;
 mod mounts;
-mod report;
 mod retained;
 mod rounds;
 mod shared;
@@ -84,7 +83,7 @@ pub(crate) struct Options {
     idle: Duration,
     #[command(flatten)]
     #[serde(flatten)]
-    paths: output::RunPaths,
+    paths: RunPaths,
 }
 
 /// A part of the benchmark.
@@ -165,36 +164,36 @@ fn time(text: &str) -> Result<Duration, String> {
 /// # Errors
 /// If something cannot be set up, a step fails, or contents differ from what was written.
 pub(crate) fn run(options: &Options) -> Result<()> {
-    options.paths.check()?;
+    let mut report = Report::new(&options.paths)?;
+    report.add("options", options);
     let dir = options.paths.temporary()?;
     let path = dir.path().canonicalize()?;
     FreeSpace::of(&path).require(options.disk_bytes(), "this run")?;
-    let mut report = json!({"settings": machine::describe(), "options": options});
     if options.has(Part::Retained) {
-        report["retained"] = json!(retained::measure(options, &path)?);
+        report.add("retained", retained::measure(options, &path)?);
     }
     if options.has(Part::Log) {
-        report["log"] = json!(log::measure(options, &path)?);
+        report.add("log", log::measure(options, &path)?);
     }
     if options.has(Part::Sites) {
-        report["sites"] = sites::measure(options, &path)?;
+        report.add("sites", sites::measure(options, &path)?);
     }
     if options.has(Part::Shared) {
-        report["shared"] = json!(shared::measure(options, &path)?);
+        report.add("shared", shared::measure(options, &path)?);
     }
     on_testbed(options, &path, &mut report)?;
     if options.has(Part::Mounts) {
         let [default, async_write] = mounts::drops(options)?;
-        report["drops"] = json!(default);
-        report["drops_async_write"] = json!(async_write);
-        report["idle"] = json!(mounts::idle(options)?);
+        report.add("drops", default);
+        report.add("drops_async_write", async_write);
+        report.add("idle", mounts::idle(options)?);
     }
-    say(format_args!("{} rounds, {}", options.rounds, machine::pinning()));
-    options.paths.write(&report)
+    say(format_args!("{} rounds", options.rounds));
+    report.finish()
 }
 
 /// Measures the chosen parts that run on the testbed, and adds them to `report`.
-fn on_testbed(options: &Options, dir: &Path, report: &mut serde_json::Value) -> Result<()> {
+fn on_testbed(options: &Options, dir: &Path, report: &mut Report<'_>) -> Result<()> {
     // git is the last: it changes the delay, which misleads the replicas' congestion control.
     let parts = [
         (Part::Tree, steps::TREE),
@@ -211,14 +210,14 @@ fn on_testbed(options: &Options, dir: &Path, report: &mut serde_json::Value) -> 
         let loss = if part == Part::Large { options.loss } else { 0 };
         site.set_loss(loss)?;
         let rows = rounds::measure(&mut site, &plan, options, dir).context(plan.name)?;
-        say(report::table(&plan, &rows, 2 * options.delay));
-        report[plan.name] = json!(rows);
+        say(rounds::table(&plan, &rows, 2 * options.delay));
+        report.add(plan.name, rows);
         if loss > 0 {
             say(format_args!("The mounts' host loses {loss} of 1000 packets."));
         }
     }
     let rate = options.rate.get() as f64 / 1e6;
     say(format_args!("Round trip {:?}, {rate} Mbit/s; {}", 2 * options.delay, site.peer));
-    report["peer"] = json!(site.peer);
+    report.add("peer", &site.peer);
     Ok(())
 }

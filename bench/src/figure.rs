@@ -6,11 +6,12 @@ use anyhow::{Context as _, Result};
 use bftfs_dev::say;
 use clap::builder::RangedU64ValueParser;
 use serde::Serialize;
-use serde_json::json;
 
 use crate::progress::Progress;
+use crate::report::Report;
 use crate::stats::{self, Summary};
-use crate::{bytes, interrupt, machine, output, procstat};
+use crate::table::Table;
+use crate::{bytes, interrupt, procstat};
 
 const LEGEND: &str = "Values are medians. A ratio is the median of the ratios within each run.";
 
@@ -51,7 +52,7 @@ impl Figure {
         Self { what: what.into(), cases: cases.into(), quantity, value, base, ratio }
     }
 
-    fn cells(&self) -> [String; 7] {
+    fn cells(&self) -> [Option<String>; 4] {
         let [value, base] = [self.value, self.base].map(|number| {
             if self.quantity.ends_with("bytes") {
                 bytes::show(number)
@@ -70,13 +71,17 @@ impl Figure {
             format!("{median:.digits$}")
         });
         let spread = self.ratio.filter(|it| it.iqr > 0.0).map(|it| format!("{:.3}", it.iqr));
-        let [ratio, spread] = [ratio, spread].map(|cell| cell.unwrap_or_else(|| "–".into()));
-        [self.what.clone(), self.cases.clone(), self.quantity.into(), value, base, ratio, spread]
+        [Some(value), Some(base), ratio, spread]
     }
 }
 
-/// Calls `measure` with each run and case, and compares all cases with the first. Each run starts
-/// with another case, so that a drift of the machine affects all alike.
+/// Returns each run with each case. Each run starts with another case, so that a drift of the
+/// machine affects all alike.
+pub(crate) fn turns(runs: usize, cases: usize) -> impl Iterator<Item = (usize, usize)> {
+    (0..runs).flat_map(move |run| (run..run + cases).map(move |turn| (run, turn % cases)))
+}
+
+/// Calls `measure` with each run and case, and compares all cases with the first.
 pub(crate) fn compare(
     what: &str,
     cases: &[String],
@@ -119,11 +124,10 @@ pub(crate) fn interleave<T: Clone>(
     let (progress, start) = (Progress::new(1), Instant::now());
     progress.begin(what);
     let mut times = vec![vec![Vec::new(); cases.len()]; runs];
-    for (run, times) in times.iter_mut().enumerate() {
-        for case in (run..run + cases.len()).map(|turn| turn % cases.len()) {
-            interrupt::check()?;
-            times[case] = measure(run, case).with_context(|| format!("{what}, {}", cases[case]))?;
-        }
+    for (run, case) in turns(runs, cases.len()) {
+        interrupt::check()?;
+        times[run][case] =
+            measure(run, case).with_context(|| format!("{what}, {}", cases[case]))?;
     }
     progress.end(&format!("{what}: {runs} runs in {:.1?}", start.elapsed()));
     Ok(times)
@@ -150,25 +154,21 @@ pub(crate) fn ratios(
 
 /// Prints a table of the figures, and `notes` below it.
 pub(crate) fn print(figures: &[Figure], notes: &str) {
-    let mut table = output::table(["", "case / base", "", "case", "base", "ratio", "IQR"]);
-    table.add_rows(figures.iter().map(Figure::cells));
-    say(format_args!("{}\n{LEGEND}\n{notes}", output::right(table, 3)));
+    let mut table = Table::new(&["", "case / base", ""], ["case", "base", "ratio", "IQR"]);
+    for figure in figures {
+        table.row(&[&figure.what, &figure.cases, figure.quantity], figure.cells());
+    }
+    say(format_args!("{table}\n{LEGEND}\n{notes}"));
 }
 
-/// Prints the figures, if there are any, and writes the report. `notes` say what they cover.
-pub(crate) fn report(
-    figures: &[Figure],
-    notes: &str,
-    options: &impl Serialize,
-    paths: &output::RunPaths,
-) -> Result<()> {
+/// Prints the figures, if there are any, and finishes the report. `notes` say what they cover.
+pub(crate) fn finish(mut report: Report<'_>, figures: &[Figure], notes: &str) -> Result<()> {
     if figures.is_empty() {
         return Ok(());
     }
     print(figures, notes);
-    say(machine::pinning());
-    let report = json!({ "settings": machine::describe(), "options": options, "figures": figures });
-    paths.write(&report)
+    report.add("figures", figures);
+    report.finish()
 }
 
 /// Parses a count of runs or of work, from 1 on.

@@ -7,18 +7,18 @@ use bftfs_dev::say;
 use clap::Args;
 use clap::builder::{PossibleValue, PossibleValuesParser};
 use serde::Serialize;
-use serde_json::json;
 
+use crate::interrupt;
 use crate::progress::Progress;
-use crate::{interrupt, machine, output};
+use crate::report::{Report, RunPaths};
 
 mod dimensions;
-mod report;
+mod ratios;
 mod trial;
 mod work;
 
 use dimensions::{DIMENSIONS, Dimension};
-use report::Growth;
+use ratios::Growth;
 use trial::Trial;
 
 /// The larger size as a multiple of the smaller one.
@@ -37,7 +37,7 @@ pub(crate) struct Options {
     scale: f64,
     #[command(flatten)]
     #[serde(flatten)]
-    paths: output::RunPaths,
+    paths: RunPaths,
 }
 
 impl Options {
@@ -76,7 +76,8 @@ fn sizes(dimension: &Dimension, scale: f64) -> [u64; 2] {
 /// If something cannot be set up, a call fails, or a result is wrong. The other dimensions are
 /// measured all the same.
 pub(crate) fn run(options: &Options) -> Result<()> {
-    options.paths.check()?;
+    let mut report = Report::new(&options.paths)?;
+    report.add("options", options);
     let chosen: Vec<_> = DIMENSIONS.iter().filter(|it| options.has(it)).collect();
     let progress = Progress::new(2 * chosen.len());
     let (mut results, mut failed) = (Vec::new(), Vec::new());
@@ -95,15 +96,10 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     for growth in &results {
         say(growth);
     }
-    say(report::legend());
-    say(machine::pinning());
-    let report = json!({
-        "settings": machine::describe(),
-        "options": options,
-        "dimensions": results,
-        "failed": failed,
-    });
-    options.paths.write(&report)?;
+    say(ratios::legend());
+    report.add("dimensions", results);
+    report.add("failed", &failed);
+    report.finish()?;
     ensure!(failed.is_empty(), "these failed:\n{}", failed.join("\n"));
     Ok(())
 }

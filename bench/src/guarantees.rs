@@ -7,16 +7,14 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 use anyhow::{Context as _, Result};
-use comfy_table::{ContentArrangement, Table, presets};
 use serde::Serialize;
 
+use crate::table::Table;
 use crate::target::Target;
 use crate::{interrupt, procstat};
 
 /// Number of files written, and of synced writes.
 const CALLS: u32 = 50;
-/// Width of a table whose cells contain sentences.
-const WIDTH: u16 = 170;
 /// The data of each write.
 const BLOCK: [u8; 4096] = [7; 4096];
 
@@ -105,48 +103,31 @@ fn count(target: &Path, disk: &Path) -> Result<Option<Flushes>> {
     }))
 }
 
-/// Formats the rows of the table, in the order of the columns.
-pub(crate) fn rows(
-    order: &[String],
-    guarantees: &BTreeMap<String, ObservedGuarantees>,
-) -> Vec<Vec<String>> {
-    let known = order.iter().filter_map(|name| Some((name, guarantees.get(name)?)));
-    let seen = |flushes: Option<Flushes>, value: fn(Flushes) -> f64| {
-        flushes.map_or_else(|| "–".to_owned(), |flushes| format!("{:.1}", value(flushes)))
+/// Returns a table with a row for each column in `order`.
+pub(crate) fn table(order: &[String], guarantees: &BTreeMap<String, ObservedGuarantees>) -> Table {
+    let titles = [
+        "column",
+        "when a call returns",
+        "when fsync returns",
+        "disk flushes per new file",
+        "per write and fsync",
+        "what may be stale",
+    ];
+    let row = |name: &String| {
+        let ObservedGuarantees { declared, flushes } = guarantees.get(name)?.clone();
+        let counts = flushes.map(|it| [it.per_file, it.per_fsync].map(|it| format!("{it:.1}")));
+        let [per_file, per_fsync] = counts.unwrap_or_else(|| ["–"; 2].map(str::to_owned));
+        Some([
+            name.clone(),
+            declared.returned,
+            declared.synced,
+            per_file,
+            per_fsync,
+            declared.stale,
+        ])
     };
-    known
-        .map(|(name, ObservedGuarantees { declared, flushes })| {
-            vec![
-                name.clone(),
-                declared.returned.clone(),
-                declared.synced.clone(),
-                seen(*flushes, |flushes| flushes.per_file),
-                seen(*flushes, |flushes| flushes.per_fsync),
-                declared.stale.clone(),
-            ]
-        })
-        .collect()
+    Table::of_text(titles, order.iter().filter_map(row))
 }
-
-/// Draws the table, which wraps long cells.
-pub(crate) fn draw(rows: &[Vec<String>]) -> String {
-    let mut table = Table::new();
-    table.load_style(presets::UTF8_FULL_CONDENSED);
-    table.set_header(TITLES);
-    table.add_rows(rows.to_vec());
-    table.set_content_arrangement(ContentArrangement::Dynamic).set_width(WIDTH);
-    table.to_string()
-}
-
-/// The titles above [`rows`].
-pub(crate) const TITLES: [&str; 6] = [
-    "column",
-    "when a call returns",
-    "when fsync returns",
-    "disk flushes per new file",
-    "per write and fsync",
-    "what may be stale",
-];
 
 #[cfg(test)]
 mod tests {
@@ -168,7 +149,7 @@ mod tests {
         let declared = Guarantees::new("memory", "disk", "nothing");
         let guarantees =
             BTreeMap::from([("a".to_owned(), ObservedGuarantees { declared, flushes: None })]);
-        let rows = rows(&["a".to_owned(), "b".to_owned()], &guarantees);
+        let rows = table(&["a".to_owned(), "b".to_owned()], &guarantees).rows;
         assert_eq!(rows, [["a", "memory", "disk", "–", "–", "nothing"]]);
     }
 }

@@ -13,8 +13,8 @@ use std::sync::LazyLock;
 
 use anyhow::Result;
 use bftfs_dev::harness::{
-    bytes, deployment, fill, free_space, interrupt, local_disk, machine, output, program, progress,
-    stats, wait,
+    bytes, deployment, fill, free_space, interrupt, local_disk, machine, program, progress, report,
+    stats, table, wait,
 };
 use clap::{Parser, Subcommand};
 

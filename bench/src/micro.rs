@@ -10,20 +10,21 @@ use clap::Args;
 use serde_json::json;
 
 use crate::columns::{self, Chosen};
+use crate::figure::turns;
 use crate::progress::Progress;
+use crate::report::Report;
+use crate::table::Table;
 use crate::target::Target;
-use crate::{interrupt, machine};
+use crate::{guarantees, interrupt};
 
 mod direct;
 mod large;
 mod load;
 mod ops;
-mod report;
 
 use direct::{ClientOp, Direct};
-use load::Point;
+use load::{Cell, Point};
 use ops::{FileOp, Sizes};
-use report::{Case, Points, Report};
 
 /// Minimum number of steps per thread, so that the threads overlap.
 const STEPS_MIN: usize = 5;
@@ -97,15 +98,19 @@ impl Operation {
         }
     }
 
-    /// Returns the measurement with this number in flight.
-    fn case(self, in_flight: usize) -> Case {
-        let bytes = match self {
+    /// Returns the bytes that it moves; 0 if none.
+    fn bytes(self) -> usize {
+        match self {
             Self::Client(_) => 0,
             Self::File(op) => op.bytes(),
-        };
-        Case { op: self.name(), in_flight, bytes }
+        }
     }
 }
+
+/// By case and target; `None` where the target does not support the operation.
+type Cells = [Vec<Option<Cell>>];
+/// An operation, and how many are in flight.
+type Case = (Operation, usize);
 
 fn parse_operation(name: &str) -> Result<Operation, String> {
     Operation::all().find(|work| work.name() == name).ok_or_else(|| {
@@ -144,53 +149,81 @@ impl Plan {
 /// # Errors
 /// If a target cannot be set up or fails, or the file cannot be written.
 pub(crate) fn run(options: &Options) -> Result<()> {
-    options.chosen.paths.check()?;
+    let mut report = Report::new(&options.chosen.paths)?;
     let plan = Plan::new(options)?;
-    let pinning = machine::pinning();
     if let Some(old) = &options.old {
-        return large::run(old, plan.sizes.mebibytes, plan.rounds, options);
+        return large::run(old, plan.sizes.mebibytes, plan.rounds, options, report);
     }
     let setup = columns::set_up(&options.chosen)?;
-    let cases = cases(options);
+    let (cases, order) = (cases(options), setup.order());
     let subjects = setup.targets.iter().map(Subject::new).collect::<Result<Vec<_>>>()?;
-    let (points, rounds) = measure_all(&subjects, &cases, plan)?;
-    let fallbacks: BTreeMap<&str, u64> = subjects
-        .iter()
-        .filter_map(|subject| Some((subject.name(), subject.direct.as_ref()?.fallbacks())))
-        .collect();
+    let (cells, rounds) = measure_all(&subjects, &cases, plan)?;
+    print_tables(&order, &cases, &cells);
+    if !setup.guarantees.is_empty() {
+        say(guarantees::table(&order, &setup.guarantees));
+    }
+    setup.missing.iter().for_each(|(name, why)| say(format_args!("not measured: {name}: {why}")));
+    setup.settings.unlike(&order).into_iter().for_each(say);
+    say(format_args!("{rounds} rounds of {} operations", plan.count));
 
-    let mut settings = machine::describe();
-    settings.extend([
-        ("count", json!(plan.count)),
-        ("rounds", json!(rounds)),
-        ("readdir_entries", json!(plan.sizes.entries)),
-        ("sequential_mebibytes", json!(plan.sizes.mebibytes)),
-        ("names", json!("relative to an open directory: a path adds a lookup per component")),
-        ("quick", json!(options.quick)),
-        ("fast_reads_ordered", json!(fallbacks)),
-        ("pinning", json!(pinning)),
-        ("targets", json!(setup.notes)),
-    ]);
-    let order: Vec<_> = setup.targets.iter().map(|target| target.name.clone()).collect();
-    let unlike = setup.settings.unlike(&order);
-    drop(subjects);
-    let (missing, guarantees) = (setup.missing.clone(), setup.guarantees.clone());
-    drop(setup);
-    let cases = cases.into_iter().map(|(_, case)| case).collect();
-    let report = Report { missing, guarantees, ..Report::new(order, cases, &points, settings) };
-    say(report.tables());
-    unlike.into_iter().for_each(say);
-    say(format_args!("{rounds} rounds of {} operations, {pinning}", plan.count));
-    options.chosen.paths.write(&report)
+    let fallbacks =
+        subjects.iter().filter_map(|it| Some((it.name(), it.direct.as_ref()?.fallbacks())));
+    report.set("fast_reads_ordered", BTreeMap::from_iter(fallbacks));
+    report.set("count", plan.count);
+    report.set("rounds", rounds);
+    report.set("readdir_entries", plan.sizes.entries);
+    report.set("sequential_mebibytes", plan.sizes.mebibytes);
+    report.set("names", "relative to an open directory: a path adds a lookup per component");
+    report.set("quick", options.quick);
+    report.set("targets", &setup.notes);
+    let mut targets = json!({});
+    for ((work, in_flight), cells) in cases.iter().zip(&cells) {
+        for (name, cell) in order.iter().zip(cells).filter(|(_, cell)| cell.is_some()) {
+            targets[name][work.name()][in_flight.to_string()] = json!(cell);
+        }
+    }
+    report.add("targets", targets);
+    report.add("order", order);
+    report.add("missing", &setup.missing);
+    report.add("promises", &setup.guarantees);
+    report.finish()
 }
 
-/// Returns every operation with every meaningful number in flight.
-fn cases(options: &Options) -> Vec<(Operation, Case)> {
+/// Prints latency, throughput and cost as three tables.
+fn print_tables(order: &[String], cases: &[Case], cells: &Cells) {
+    let print = |title, show: fn(&Cell) -> Option<String>| {
+        let mut table = Table::new(&[title, "in flight"], order);
+        for ((work, in_flight), cells) in cases.iter().zip(cells) {
+            let shown = cells.iter().map(|cell| cell.as_ref().and_then(show));
+            table.row(&[work.name(), &in_flight.to_string()], shown);
+        }
+        say(table);
+    };
+    print("median (99 %) µs", |it| Some(format!("{} ({})", short(it.p50_us), short(it.p99_us))));
+    print("operations per second", |it| {
+        let rate = it.bytes_per_s.map(|bytes| format!(" ({} MB/s)", short(bytes / 1e6)));
+        Some(short(it.ops_per_s) + &rate.unwrap_or_default())
+    });
+    print("CPU µs (messages) per operation", |it| {
+        let messages = it.messages_per_op.map(|messages| format!(" ({messages:.1})"));
+        Some(short(it.cpu_us_per_op?) + &messages.unwrap_or_default())
+    });
+}
+
+/// Formats about three significant digits.
+fn short(value: f64) -> String {
+    match value {
+        100.0.. => format!("{value:.0}"),
+        10.0.. => format!("{value:.1}"),
+        _ => format!("{value:.2}"),
+    }
+}
+
+/// Returns every chosen operation with every number in flight.
+fn cases(options: &Options) -> Vec<Case> {
     let wanted = |work: &Operation| options.only.is_empty() || options.only.contains(work);
-    Operation::all()
-        .filter(wanted)
-        .flat_map(|work| options.in_flight.iter().map(move |&n| (work, work.case(n.into()))))
-        .collect()
+    let with_numbers = |work| options.in_flight.iter().map(move |&n| (work, n.into()));
+    Operation::all().filter(wanted).flat_map(with_numbers).collect()
 }
 
 /// A target, and a client of its replicas if it has any.
@@ -223,36 +256,36 @@ impl<'a> Subject<'a> {
     }
 }
 
-/// Measures all cases, and returns the number of rounds for which there was time. Each round visits
-/// every target and starts with another one.
+/// Measures all cases, and returns the number of rounds for which there was time.
 fn measure_all(
     subjects: &[Subject<'_>],
-    cases: &[(Operation, Case)],
+    cases: &[Case],
     plan: Plan,
-) -> Result<(Points, usize)> {
-    let mut points = Points::new();
+) -> Result<(Box<Cells>, usize)> {
+    let mut points = vec![vec![Vec::new(); subjects.len()]; cases.len()];
     let progress = Progress::new(plan.rounds * subjects.len());
-    let start = Instant::now();
-    for round in 0..plan.rounds {
+    let (start, mut rounds) = (Instant::now(), 0);
+    for (round, at) in turns(plan.rounds, subjects.len()) {
         let each = start.elapsed() / u32::try_from(round.max(1))?;
-        if start.elapsed() + each > plan.time {
-            return Ok((points, round));
+        if round == rounds && start.elapsed() + each > plan.time {
+            break;
         }
-        for turn in 0..subjects.len() {
-            let subject = &subjects[(round + turn) % subjects.len()];
-            let label = format!("round {}/{} {}", round + 1, plan.rounds, subject.name());
-            for (work, case) in cases {
-                progress.begin(&format!("{label}: {} × {}", case.op, case.in_flight));
-                let point = subject
-                    .measure(*work, case.in_flight, plan)
-                    .with_context(|| format!("target {}: {} failed", subject.name(), case.op))?;
-                let key = (subject.name().to_owned(), case.op.to_owned(), case.in_flight);
-                points.entry(key).or_default().extend(point);
-            }
-            progress.end(&label);
+        rounds = round + 1;
+        let subject = &subjects[at];
+        let label = format!("round {rounds}/{} {}", plan.rounds, subject.name());
+        for (&(work, in_flight), points) in cases.iter().zip(&mut points) {
+            progress.begin(&format!("{label}: {} × {in_flight}", work.name()));
+            let point = subject
+                .measure(work, in_flight, plan)
+                .with_context(|| format!("target {}: {} failed", subject.name(), work.name()))?;
+            points[at].extend(point);
         }
+        progress.end(&label);
     }
-    Ok((points, plan.rounds))
+    let cells = cases.iter().zip(points).map(|((work, _), targets)| {
+        targets.iter().map(|rounds| Cell::new(rounds, work.bytes())).collect()
+    });
+    Ok((cells.collect(), rounds))
 }
 
 /// Measures a file operation in a temporary directory that is removed in any case.

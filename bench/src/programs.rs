@@ -9,15 +9,17 @@ use std::time::Instant;
 use anyhow::{Context as _, Result, ensure};
 use bftfs_dev::say;
 use clap::Args;
-use comfy_table::Table;
 use serde_json::json;
 
 use crate::caches::Caches;
 use crate::columns::{self, Chosen};
+use crate::figure::turns;
 use crate::progress::Progress;
+use crate::report::Report;
 use crate::stats::median;
+use crate::table::Table;
 use crate::target::Target;
-use crate::{interrupt, machine, output, program};
+use crate::{interrupt, program};
 
 /// How often a program runs with warm caches in each round.
 const WARM_RUNS: usize = 3;
@@ -80,8 +82,7 @@ type Times = BTreeMap<(usize, Caches), BTreeMap<String, Vec<f64>>>;
 /// If a target cannot be set up, or a program fails there or prints something else than in the
 /// original tree.
 pub(crate) fn run(options: &Options) -> Result<()> {
-    options.chosen.paths.check()?;
-    let pinning = machine::pinning();
+    let mut report = Report::new(&options.chosen.paths)?;
     let mut setup = columns::set_up(&options.chosen)?;
     let original = tempfile::tempdir_in(&options.chosen.paths.dir)?;
     let sizes = [("FILES", options.files), ("MEBIBYTES", options.mebibytes)];
@@ -97,26 +98,20 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         program::run(Command::new("cp").arg("-a").arg(from).arg(tree(target)))?;
     }
     let times = measure_all(&mut setup.targets, options, &expected);
-    let order: Vec<String> = setup.targets.iter().map(|target| target.name.clone()).collect();
+    let order = setup.order();
     for target in &setup.targets {
         fs::remove_dir_all(tree(target))?;
     }
     let times = times?;
     say(table(&order, &times));
     setup.settings.unlike(&order).into_iter().for_each(say);
-    say(format_args!("{} files, {} rounds, {pinning}", options.files, options.rounds));
-    if let Some(file) = &options.chosen.paths.json {
-        let rows: Vec<_> = times
-            .iter()
-            .map(|(&(program, caches), times)| {
-                let caches = caches.describe();
-                json!({"program": PROGRAMS[program].0, "caches": caches, "seconds": times})
-            })
-            .collect();
-        let report = json!({"settings": machine::describe(), "order": order, "rows": rows});
-        output::write(file, &(serde_json::to_string_pretty(&report)? + "\n"))?;
-    }
-    Ok(())
+    say(format_args!("{} files, {} rounds", options.files, options.rounds));
+    let rows = times.iter().map(|(&(program, caches), times)| {
+        json!({"program": PROGRAMS[program].0, "caches": caches.describe(), "seconds": times})
+    });
+    report.add("rows", Vec::from_iter(rows));
+    report.add("order", order);
+    report.finish()
 }
 
 /// Mounts of one cluster show the same files, so each target has a tree of its own.
@@ -138,28 +133,24 @@ fn shell(dir: &Path, script: &str, variables: &[(&str, String)]) -> Result<Strin
 fn measure_all(targets: &mut [Target], options: &Options, expected: &[String]) -> Result<Times> {
     let (mut times, cold) = (Times::new(), Caches::choose(true));
     let progress = Progress::new(usize::from(options.rounds) * targets.len());
-    for round in 0..usize::from(options.rounds) {
-        for turn in 0..targets.len() {
-            let at = (round + turn) % targets.len();
-            let target = &mut targets[at];
-            let label = format!("round {}/{} {}", round + 1, options.rounds, target.name);
-            for (program, (name, script)) in PROGRAMS.iter().enumerate() {
-                progress.begin(&format!("{label}: {name}"));
-                cold.prepare(target)?;
-                for run in 0..=WARM_RUNS {
-                    let start = Instant::now();
-                    let printed = shell(&tree(target), script, &[])
-                        .with_context(|| format!("target {}", target.name))?;
-                    let time = start.elapsed();
-                    ensure!(printed == expected[program], "{name} differs on {}", target.name);
-                    let row = times
-                        .entry((program, if run == 0 { cold } else { Caches::Warm }))
-                        .or_default();
-                    row.entry(target.name.clone()).or_default().push(time.as_secs_f64());
-                }
+    for (round, at) in turns(options.rounds.into(), targets.len()) {
+        let target = &mut targets[at];
+        let label = format!("round {}/{} {}", round + 1, options.rounds, target.name);
+        for (program, (name, script)) in PROGRAMS.iter().enumerate() {
+            progress.begin(&format!("{label}: {name}"));
+            cold.prepare(target)?;
+            for run in 0..=WARM_RUNS {
+                let start = Instant::now();
+                let printed = shell(&tree(target), script, &[])
+                    .with_context(|| format!("target {}", target.name))?;
+                let time = start.elapsed();
+                ensure!(printed == expected[program], "{name} differs on {}", target.name);
+                let row =
+                    times.entry((program, if run == 0 { cold } else { Caches::Warm })).or_default();
+                row.entry(target.name.clone()).or_default().push(time.as_secs_f64());
             }
-            progress.end(&label);
         }
+        progress.end(&label);
     }
     Ok(times)
 }
@@ -167,21 +158,16 @@ fn measure_all(targets: &mut [Target], options: &Options, expected: &[String]) -
 /// One row for each program and state of the caches, with the multiple of ext4, or else of
 /// the first column.
 fn table(order: &[String], times: &Times) -> Table {
-    let titles = ["seconds".to_owned(), "caches".to_owned()];
-    let mut table = output::table(titles.into_iter().chain(order.iter().cloned()));
+    let mut table = Table::new(&["seconds", "caches"], order);
     let ext4 = order.iter().find(|name| *name == "ext4").or_else(|| order.first());
     for (&(program, caches), row) in times {
         let middle = |name: &String| row.get(name).and_then(|times| median(times));
         let base = ext4.and_then(middle).unwrap_or(f64::NAN);
-        let cell = |name: &String| match middle(name) {
-            Some(time) => format!("{time:.3} ({:.1})", time / base),
-            None => "–".to_owned(),
-        };
+        let cell = |name| middle(name).map(|time| format!("{time:.3} ({:.1})", time / base));
         let state = if caches == Caches::Warm { "warm" } else { "cold" };
-        let titles = [PROGRAMS[program].0.to_owned(), state.to_owned()];
-        table.add_row(titles.into_iter().chain(order.iter().map(cell)));
+        table.row(&[PROGRAMS[program].0, state], order.iter().map(cell));
     }
-    output::right(table, 2)
+    table
 }
 
 #[cfg(test)]

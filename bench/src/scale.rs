@@ -20,8 +20,9 @@ use crate::checkpoint::{self, WATCHED};
 use crate::client::Client;
 use crate::deployment::{Deployment, Mount};
 use crate::figure::{self, Figure, compare_quantities, compare_steps, timed, up_to};
+use crate::procstat;
+use crate::report::{Report, RunPaths};
 use crate::wait::Wait;
-use crate::{output, procstat};
 use files::{DIRECTORY_FILES, Op, Population};
 
 const NOTES: &str = "Peak bytes are resident memory. bench/README.md describes the rows.";
@@ -61,7 +62,7 @@ pub(crate) struct Options {
     delay: Duration,
     #[command(flatten)]
     #[serde(flatten)]
-    paths: output::RunPaths,
+    paths: RunPaths,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
@@ -103,7 +104,8 @@ impl Options {
 /// # Errors
 /// If something cannot be set up, or a call fails. What was measured until then is reported.
 pub(crate) fn run(options: &Options) -> Result<()> {
-    options.paths.check()?;
+    let mut report = Report::new(&options.paths)?;
+    report.add("options", options);
     let parts = if options.only.is_empty() { Part::value_variants() } else { &options.only };
     if parts.contains(&Part::Cold) {
         Garage::require()?;
@@ -116,7 +118,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         Part::Cold => cold::measure(options).map(|new| figures.extend(new)),
         Part::Encryption => encryption::measure(options).map(|new| figures.extend(new)),
     });
-    figure::report(&figures, NOTES, options, &options.paths)?;
+    figure::finish(report, &figures, NOTES)?;
     outcome
 }
 

@@ -9,7 +9,7 @@ use clap::{Args, ValueEnum};
 use serde::Serialize;
 
 use crate::figure::{self, up_to};
-use crate::output;
+use crate::report::{Report, RunPaths};
 
 mod mounts;
 mod service;
@@ -52,7 +52,7 @@ pub(crate) struct Options {
     many_files: usize,
     #[command(flatten)]
     #[serde(flatten)]
-    paths: output::RunPaths,
+    paths: RunPaths,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
@@ -92,10 +92,11 @@ fn remove(number: u64) -> Operation {
 /// # Errors
 /// If something cannot be set up, or a call fails. What was measured until then is reported.
 pub(crate) fn run(options: &Options) -> Result<()> {
-    options.paths.check()?;
+    let mut report = Report::new(&options.paths)?;
+    report.add("options", options);
     let mut figures = Vec::new();
     let parts = [mounts::measure, service::measure];
     let outcome = parts.iter().try_for_each(|measure| measure(options, &mut figures));
-    figure::report(&figures, NOTES, options, &options.paths)?;
+    figure::finish(report, &figures, NOTES)?;
     outcome
 }

@@ -9,7 +9,6 @@ use anyhow::{Context as _, Result, ensure};
 use bftfs_dev::{Durability, MountMode, UpOptions, say};
 use clap::Args;
 use serde::Serialize;
-use serde_json::json;
 
 use crate::bytes::{self, Bytes};
 use crate::checkpoint::{self, WATCHED};
@@ -18,8 +17,10 @@ use crate::deployment::{Deployment, Mount};
 use crate::figure::up_to;
 use crate::fill::{self, CHUNK_BYTES, Noise};
 use crate::free_space::FreeSpace;
+use crate::report::{Report, RunPaths};
 use crate::stats::Summary;
-use crate::{interrupt, local_disk, machine, output, procstat};
+use crate::table::Table;
+use crate::{interrupt, local_disk, procstat};
 
 /// Size of a small file and of an overwrite.
 const SMALL_BYTES: usize = 4096;
@@ -49,7 +50,7 @@ pub(crate) struct Options {
     #[arg(long, value_name = "BYTES", default_value = "64MiB")]
     overwritten_bytes: Bytes,
     #[command(flatten)]
-    paths: output::RunPaths,
+    paths: RunPaths,
 }
 
 /// The result of one case.
@@ -76,25 +77,22 @@ struct Written {
 /// If the replica cannot be set up or fails, there is not enough space, or the report cannot be
 /// written.
 pub(crate) fn run(options: &Options) -> Result<()> {
-    options.paths.check()?;
+    let mut report = Report::new(&options.paths)?;
     let Options { rounds, amplified_bytes, overwritten_bytes, .. } = *options;
     for (name, bytes) in [("amplified", amplified_bytes), ("overwritten", overwritten_bytes)] {
         ensure!(bytes.0 > 0, "--{name}-bytes: must be greater than 0");
     }
     let needed = amplified_bytes.0.saturating_mul((rounds + 1) * REWRITTEN);
     FreeSpace::of(&options.paths.dir).require(needed, "this run")?;
-    let mut settings = machine::describe();
-    settings.extend([
-        ("pinning", json!(machine::pinning())),
-        ("rounds", json!(rounds)),
-        ("mode", json!(MountMode::default().name())),
-        ("replicas", json!(1)),
-        ("durability", json!(DURABILITY.name())),
-        ("disk", json!(local_disk::file_system(&options.paths.dir))),
-    ]);
+    report.set("rounds", rounds);
+    report.set("mode", MountMode::default().name());
+    report.set("replicas", 1);
+    report.set("durability", DURABILITY.name());
+    report.set("disk", local_disk::file_system(&options.paths.dir));
     let cases = measure(options)?;
     say(table(&cases));
-    options.paths.write(&json!({"settings": settings, "amplification": cases}))
+    report.add("amplification", cases);
+    report.finish()
 }
 
 fn measure(options: &Options) -> Result<Vec<Case>> {
@@ -138,20 +136,18 @@ fn measure(options: &Options) -> Result<Vec<Case>> {
     Ok(cases)
 }
 
-fn table(cases: &[Case]) -> comfy_table::Table {
-    let titles =
-        ["written", "by the user", "by the replica", "per byte", "by the disk", "per byte"];
-    let mut table = output::table(titles);
+fn table(cases: &[Case]) -> Table {
+    let titles = ["by the user", "by the replica", "per byte", "by the disk", "per byte"];
+    let mut table = Table::new(&["written"], titles);
     for Case { what, user_bytes, written } in cases {
         let cells = [Some(written.replica), written.disk].into_iter().flat_map(|bytes| {
             let median = bytes.map(|bytes| bytes.median);
             let ratio = median.filter(|_| *user_bytes > 0).map(|it| it / *user_bytes as f64);
             [median.map(bytes::show), ratio.map(|ratio| format!("{ratio:.2}"))]
         });
-        let user = [what.clone(), Bytes(*user_bytes).to_string()];
-        table.add_row(user.into_iter().chain(cells.map(|it| it.unwrap_or_else(|| "–".into()))));
+        table.row(&[what], [Some(Bytes(*user_bytes).to_string())].into_iter().chain(cells));
     }
-    output::right(table, 1)
+    table
 }
 
 struct Meter<'a> {

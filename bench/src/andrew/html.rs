@@ -7,7 +7,8 @@ use serde_json::Value;
 
 use super::chart::{READ_ONLY_IN_STRICT, draw};
 use super::report::{Report, rows};
-use super::table::{self, Detail, Sheet};
+use super::table::{self, Detail};
+use crate::table::Table;
 
 /// Width of the chart in CSS pixels; height of a panel, and of each bar in it.
 const CHART_WIDTH: u32 = 1200;
@@ -67,7 +68,7 @@ fn section(report: &Report) -> Result<Markup> {
         @for sheet in table::sheets(report, Detail::Full) {
             h3 { (sheet.title) }
             @for line in &sheet.answers { p { strong { (line) } } }
-            (table(&sheet))
+            (table(&sheet.table))
             @for line in &sheet.notes { p.note { (line) } }
         }
         @for line in table::remarks(report) { p { (line) } }
@@ -77,12 +78,12 @@ fn section(report: &Report) -> Result<Markup> {
     })
 }
 
-fn table(sheet: &Sheet) -> Markup {
+fn table(table: &Table) -> Markup {
     html! {
         table {
-            thead { tr { @for title in &sheet.header { th { (title) } } } }
+            thead { tr { @for title in &table.header { th { (title) } } } }
             tbody {
-                @for line in &sheet.lines {
+                @for line in &table.rows {
                     tr { @for cell in line { td { (cell) } } }
                 }
             }

@@ -12,6 +12,7 @@ use super::phases::Phase;
 use super::result::TreeResult;
 use super::tree::Tree;
 use crate::caches::Caches;
+use crate::figure::turns;
 use crate::progress::Progress;
 use crate::target::{Target, Usage};
 use crate::{interrupt, procstat};
@@ -54,8 +55,7 @@ pub(crate) struct Measured {
     pub failed: BTreeMap<String, String>,
 }
 
-/// Runs the benchmark. Each round visits every target and starts with another one, so that a drift
-/// of the machine affects all targets alike.
+/// Runs the benchmark.
 ///
 /// # Errors
 /// If a phase fails, targets end with different trees, or the user interrupts the run.
@@ -66,34 +66,29 @@ pub(crate) fn run(tree: &Tree, targets: &mut [Target], plan: Plan<'_>) -> Result
     let mut failed = BTreeMap::new();
     let progress = Progress::new(plan.runs * targets.len());
     warm_compiler().context("the C compiler does not work here; is gcc installed?")?;
-    for round in 0..plan.runs {
-        for turn in 0..targets.len() {
-            let index = (round + turn) % targets.len();
-            let target = &mut targets[index];
-            if failed.contains_key(&target.name) {
-                continue;
+    for (round, index) in turns(plan.runs, targets.len()) {
+        let target = &mut targets[index];
+        if failed.contains_key(&target.name) {
+            continue;
+        }
+        let label = format!("run {}/{} {}", round + 1, plan.runs, target.name);
+        let begin = |step: &str| progress.begin(&format!("{label}: {step}"));
+        let measured = run_once(tree, target, plan, &begin)
+            .and_then(|(sample, result)| compare(&mut reference, target, result).map(|()| sample))
+            .with_context(|| format!("target {}: the benchmark failed", target.name));
+        match measured {
+            Ok(sample) => {
+                let total: f64 = sample.seconds.iter().sum();
+                progress.end(&format!("{label}: {total:.2} s"));
+                samples[index].push(sample);
             }
-            let label = format!("run {}/{} {}", round + 1, plan.runs, target.name);
-            let begin = |step: &str| progress.begin(&format!("{label}: {step}"));
-            let measured = run_once(tree, target, plan, &begin)
-                .and_then(|(sample, result)| {
-                    compare(&mut reference, target, result).map(|()| sample)
-                })
-                .with_context(|| format!("target {}: the benchmark failed", target.name));
-            match measured {
-                Ok(sample) => {
-                    let total: f64 = sample.seconds.iter().sum();
-                    progress.end(&format!("{label}: {total:.2} s"));
-                    samples[index].push(sample);
-                }
-                // A failure of another file system is reported, but must not discard the other
-                // results.
-                Err(error) if target.backing.is_peer() && interrupt::check().is_ok() => {
-                    progress.end(&format!("{label}: {error:#}"));
-                    failed.insert(target.name.clone(), format!("{error:#}"));
-                }
-                Err(error) => return Err(error),
+            // A failure of another file system is reported, but must not discard the other
+            // results.
+            Err(error) if target.backing.is_peer() && interrupt::check().is_ok() => {
+                progress.end(&format!("{label}: {error:#}"));
+                failed.insert(target.name.clone(), format!("{error:#}"));
             }
+            Err(error) => return Err(error),
         }
     }
     let (_, result) = reference.context("--runs must be at least 1")?;

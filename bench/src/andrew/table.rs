@@ -6,6 +6,7 @@ use super::estimate::ROUNDS_MIN;
 use super::report::{Column, DURABLE, Report, TOTAL, rows};
 use crate::clusters::{BFS_NR, ClusterColumn, REPLICATED};
 use crate::peers::NFS_STD;
+use crate::table::Table;
 use crate::{guarantees, stats};
 
 /// The title of the least and the greatest total.
@@ -16,10 +17,7 @@ const SPREAD: &str = "spread of total";
 pub(crate) struct Sheet {
     /// The title.
     pub title: String,
-    /// The titles of the columns.
-    pub header: Vec<String>,
-    /// The rows below.
-    pub lines: Vec<Vec<String>>,
+    pub table: Table,
     /// What the figures say, in bold in HTML.
     pub answers: Vec<String>,
     /// How to read the table.
@@ -33,6 +31,18 @@ pub(crate) enum Detail {
     Brief,
     /// All times, settings, counts and notes.
     Full,
+}
+
+/// Draws all tables for the terminal, each below its conclusions, and then the remarks.
+pub(crate) fn render(report: &Report, detail: Detail) -> String {
+    let mut lines = Vec::new();
+    for Sheet { title, table, answers, notes } in sheets(report, detail) {
+        lines.extend([String::new(), title]);
+        lines.extend(answers.into_iter().chain([table.to_string()]).chain(notes));
+    }
+    lines.push(String::new());
+    lines.extend(remarks(report));
+    lines.join("\n")
 }
 
 /// Returns what follows the tables: the columns that are missing, and how far times can be trusted.
@@ -78,18 +88,17 @@ pub(crate) fn sheets(report: &Report, detail: Detail) -> Vec<Sheet> {
         let title = format!("Against NFS-std ({NFS_STD}: synchronous writes)");
         sheets.push(phases(report, &title, &beside, Some(NFS_STD)));
     }
-    let notes: Vec<_> = report.unlike(&all).into_iter().collect();
-    let mixed = [overview(report, all[0]), ratios(report)];
-    sheets.extend(mixed.map(|sheet| Sheet { notes: notes.clone(), ..sheet }));
-    sheets.push(guarantees_table(report));
+    let notes = report.unlike(&all).into_iter().collect();
+    sheets.push(Sheet { notes, ..overview(report, all[0]) });
+    let title = "Guarantees: what may be lost, what may be stale, and the disk flushes observed";
+    let table = guarantees::table(&report.order, &report.guarantees);
+    sheets.push(Sheet { title: title.to_owned(), table, ..Sheet::default() });
     sheets
 }
 
 /// A comparison as the paper prints it: seconds and overheads, with the paper's own beside them.
 fn compared(report: &Report, comparison: &Comparison, detail: Detail) -> Sheet {
-    let mut header = vec!["seconds".to_owned()];
-    header.extend(comparison.labels.map(str::to_owned));
-    let mut lines = lines(report, &comparison.columns, &|name, row| {
+    let mut table = times(report, &comparison.labels, &comparison.columns, &|name, row| {
         let seconds = stats::digits(report.columns.get(name)?.time(row)?);
         Some(match comparison.overhead_percent.get(name).and_then(|rows| rows.get(row)) {
             Some(percent) => format!("{seconds} ({})", signed(*percent)),
@@ -98,8 +107,8 @@ fn compared(report: &Report, comparison: &Comparison, detail: Detail) -> Sheet {
     });
     for (name, label) in comparison.columns.iter().zip(comparison.labels) {
         let Some(paper) = comparison.paper_overhead_percent.get(name) else { continue };
-        header.push(format!("paper:\n{label}"));
-        for line in &mut lines {
+        table.header.push(format!("paper:\n{label}"));
+        for line in &mut table.rows {
             let percent = paper.get(line[0].as_str());
             line.push(percent.map(|percent| signed(*percent)).unwrap_or_default());
         }
@@ -110,69 +119,67 @@ fn compared(report: &Report, comparison: &Comparison, detail: Detail) -> Sheet {
         // Phases are only shown beside those of the paper.
         let with_phases = !comparison.paper_overhead_percent.is_empty();
         let shown = if with_phases { rows().collect() } else { vec![TOTAL] };
-        lines.retain(|line| line[0] == SPREAD || shown.contains(&line[0].as_str()));
+        table.rows.retain(|line| line[0] == SPREAD || shown.contains(&line[0].as_str()));
         notes.truncate(usize::from(with_phases));
     }
     let (title, answers) = (comparison.question.to_owned(), comparison.answers.clone());
-    Sheet { title, header, lines, answers, notes }
+    Sheet { title, table, answers, notes }
 }
 
 /// One row per phase, one column per target. Compared with `base`, or each column with its own
 /// baseline.
 fn phases(report: &Report, title: &str, names: &[&str], base: Option<&str>) -> Sheet {
-    let header = ["seconds"].into_iter().chain(names.iter().copied()).map(str::to_owned).collect();
-    let mut lines =
-        lines(report, names, &|name, row| seconds(report, report.columns.get(name)?, row, base));
+    let mut table = times(report, names, names, &|name, row| {
+        seconds(report, report.columns.get(name)?, row, base)
+    });
     let base_of = |name: &str| base.or_else(|| report.columns.get(name)?.baseline.as_deref());
-    let bases = names.iter().map(|name| base_of(name).map_or_else(dash, str::to_owned));
-    lines.push(["100 % is".to_owned()].into_iter().chain(bases).collect());
+    table.row(&["100 % is"], names.iter().map(|name| base_of(name).map(str::to_owned)));
     let pairs = names.iter().filter_map(|name| Some([*name, base_of(name)?]));
     let unlike: Vec<_> = pairs.filter(|pair| report.unlike(pair).is_some()).flatten().collect();
     let notes = report.unlike(&unlike).into_iter().collect();
-    Sheet { title: title.to_owned(), header, lines, notes, ..Sheet::default() }
+    Sheet { title: title.to_owned(), table, notes, ..Sheet::default() }
 }
 
-/// The rows of a table with a column for each of `names`. `time` formats a column's time in a row.
-fn lines(
+/// A table with a column for each of `names`. `time` formats a column's time in a row.
+fn times(
     report: &Report,
+    titles: &[&str],
     names: &[&str],
     time: &dyn Fn(&str, &str) -> Option<String>,
-) -> Vec<Vec<String>> {
-    let columns: Vec<_> = names.iter().filter_map(|name| report.columns.get(*name)).collect();
-    let line = |title: &str, value: &dyn Fn(&Column) -> Option<String>| -> Vec<String> {
-        let values = columns.iter().map(|column| value(column).unwrap_or_else(dash));
-        [title.to_owned()].into_iter().chain(values).collect()
-    };
-    let times = |row: &str| -> Vec<String> {
-        let values = names.iter().map(|name| time(name, row).unwrap_or_else(dash));
-        [row.replace('_', " ")].into_iter().chain(values).collect()
-    };
-    let mut lines: Vec<_> = rows().chain([DURABLE]).map(times).collect();
-    if columns.iter().any(|column| column.samples.get(TOTAL).is_some_and(|runs| runs.len() > 1)) {
-        lines.push(line(SPREAD, &spread));
+) -> Table {
+    let mut table = Table::new(&["seconds"], titles);
+    for row in rows().chain([DURABLE]) {
+        table.row(&[&row.replace('_', " ")], names.iter().map(|name| time(name, row)));
     }
-    lines.push(line("cache", &|column| Some(column.setting.cache_in_words())));
-    lines.push(line("durability", &|column| Some(column.setting.durability.to_owned())));
+    let columns: Vec<_> = names.iter().filter_map(|name| report.columns.get(*name)).collect();
+    let mut line = |title, value: &dyn Fn(&Column) -> Option<String>| {
+        table.row(&[title], columns.iter().map(|column| value(column)));
+    };
+    if columns.iter().any(|column| column.samples.get(TOTAL).is_some_and(|runs| runs.len() > 1)) {
+        line(SPREAD, &spread);
+    }
+    line("cache", &|column| Some(column.setting.cache_in_words()));
+    line("durability", &|column| Some(column.setting.durability.to_owned()));
     if columns.iter().any(|column| column.cpu.is_some()) {
-        lines.push(line("CPU seconds", &|c| number(c.cpu.as_ref()?.get(TOTAL), 2)));
+        line("CPU seconds", &|c| number(c.cpu.as_ref()?.get(TOTAL), 2));
     }
     if columns.iter().any(|column| column.messages.is_some()) {
-        lines.push(line("operations", &|c| number(c.operations.as_ref()?.get(TOTAL), 0)));
-        lines.push(line("of them ordered", &|c| number(c.ordered.as_ref()?.get(TOTAL), 0)));
-        lines.push(line("messages per operation", &|column| {
+        line("operations", &|c| number(c.operations.as_ref()?.get(TOTAL), 0));
+        line("of them ordered", &|c| number(c.ordered.as_ref()?.get(TOTAL), 0));
+        line("messages per operation", &|column| {
             number(column.messages_per_operation.as_ref()?.get(TOTAL), 1)
-        }));
+        });
     }
-    lines
+    table
 }
 
 /// One row per target, one column per phase. Compared with ext4, or else with `first`.
 fn overview(report: &Report, first: &str) -> Sheet {
     let base = [EXT4, first].into_iter().find(|name| report.columns.contains_key(*name));
     let times = || rows().chain([DURABLE]);
-    let titles = ["seconds"].into_iter().chain(times());
-    let header = titles.chain([SPREAD, "CPU seconds", "disk flushes", "operations"]);
-    let lines = report.columns().map(|(name, column)| {
+    let titles = times().chain([SPREAD, "CPU seconds", "disk flushes", "operations"]);
+    let mut table = Table::new(&["seconds"], titles.map(|title| title.replace('_', " ")));
+    for (name, column) in report.columns() {
         let phases = times().map(|row| seconds(report, column, row, base));
         let cost = [
             spread(column),
@@ -180,52 +187,14 @@ fn overview(report: &Report, first: &str) -> Sheet {
             column.flushes.as_ref().and_then(|flushes| number(flushes.get(TOTAL), 0)),
             column.operations.as_ref().and_then(|operations| number(operations.get(TOTAL), 0)),
         ];
-        let values = phases.chain(cost).map(|value| value.unwrap_or_else(dash));
-        [name.to_owned()].into_iter().chain(values).collect()
-    });
-    Sheet {
-        title: format!("Against everything: seconds, and the share of {}", base.unwrap_or(first)),
-        header: header.map(|title| title.replace('_', " ")).collect(),
-        lines: lines.collect(),
-        ..Sheet::default()
+        table.row(&[name], phases.chain(cost));
     }
+    let title = format!("Against everything: seconds, and the share of {}", base.unwrap_or(first));
+    Sheet { title, table, ..Sheet::default() }
 }
 
 /// The local file system's column.
 const EXT4: &str = "ext4";
-
-/// Every total in percent of every other total.
-fn ratios(report: &Report) -> Sheet {
-    let names = report.order.iter();
-    let header = ["% of".to_owned()].into_iter().chain(names.clone().cloned()).collect();
-    let line = |name: &String| {
-        let ratio = |base: &String| report.ratios.get(name)?.get(base);
-        let values = report.order.iter().map(|base| number(ratio(base), 0).unwrap_or_else(dash));
-        [name.clone()].into_iter().chain(values).collect()
-    };
-    Sheet {
-        title: "Against each other: total of the row in percent of the column's, medians of the \
-                rounds' ratios"
-            .to_owned(),
-        header,
-        lines: names.map(line).collect(),
-        ..Sheet::default()
-    }
-}
-
-fn guarantees_table(report: &Report) -> Sheet {
-    Sheet {
-        title: "Guarantees: what may be lost, what may be stale, and the disk flushes observed"
-            .to_owned(),
-        header: guarantees::TITLES.map(str::to_owned).to_vec(),
-        lines: guarantees::rows(&report.order, &report.guarantees),
-        ..Sheet::default()
-    }
-}
-
-fn dash() -> String {
-    "–".to_owned()
-}
 
 /// Formats a time with its share of the baseline: `64.480 (126 %)`.
 fn seconds(report: &Report, column: &Column, row: &str, base: Option<&str>) -> Option<String> {

@@ -15,9 +15,11 @@ use super::Options;
 use super::limit::POLL;
 use super::tcp::join;
 use crate::deployment::{Deployment, Mount};
+use crate::figure::turns;
 use crate::progress::Progress;
 use crate::stats::median;
-use crate::{bytes, interrupt, output, procstat};
+use crate::table::Table;
+use crate::{bytes, interrupt, procstat};
 
 /// The most mounts. Each is a process.
 pub(super) const MOUNTS_MAX: i64 = 1000;
@@ -78,29 +80,27 @@ pub(super) fn drops(options: &Options) -> Result<[BTreeMap<u16, Vec<Dropped>>; 2
     let (rounds, time) = (usize::from(options.rounds), Duration::from_secs(options.seconds.into()));
     let progress = Progress::new(rounds * cases.len());
     let mut results: [BTreeMap<u16, Vec<Dropped>>; 2] = Default::default();
-    for round in 0..rounds {
-        for turn in 0..cases.len() {
-            let (count, kind) = cases[(round + turn) % cases.len()];
-            let (name, option) = KINDS[kind];
-            let label = format!("mounts {}/{rounds}: {count} in one directory, {name}", round + 1);
-            progress.begin(&label);
-            let dropped =
-                drop_together(&mut deployment, count, option, &format!("{round}-{turn}"), time);
-            let dropped = dropped.with_context(|| label.clone())?;
-            progress.end(&format!("{label}: {} files", dropped.files));
-            results[kind].entry(count).or_default().push(dropped);
-        }
+    for (round, case) in turns(rounds, cases.len()) {
+        let (count, kind) = cases[case];
+        let (name, option) = KINDS[kind];
+        let label = format!("mounts {}/{rounds}: {count} in one directory, {name}", round + 1);
+        progress.begin(&label);
+        let dropped =
+            drop_together(&mut deployment, count, option, &format!("{round}-{case}"), time);
+        let dropped = dropped.with_context(|| label.clone())?;
+        progress.end(&format!("{label}: {} files", dropped.files));
+        results[kind].entry(count).or_default().push(dropped);
     }
     drop(progress);
-    let mut table = output::table(["mounts in one directory", "files/s", "operations per file"]);
+    let mut table = Table::new(&["mounts in one directory"], ["files/s", "operations per file"]);
     for ((name, _), results) in KINDS.iter().zip(&results) {
         for (count, rounds) in results {
             let rate = middle(rounds, |it| it.files as f64 / it.seconds);
             let cost = middle(rounds, |it| it.operations as f64 / it.files as f64);
-            table.add_row([format!("{name}, {count}"), format!("{rate:.0}"), format!("{cost:.1}")]);
+            table.row(&[&format!("{name}, {count}")], [format!("{rate:.0}"), format!("{cost:.1}")]);
         }
     }
-    say(output::right(table, 0));
+    say(table);
     Ok(results)
 }
 
@@ -189,13 +189,13 @@ pub(super) fn idle(options: &Options) -> Result<BTreeMap<u16, Vec<Idle>>> {
     let results = BTreeMap::from([without, watch(options.sessions)?]);
     read().context("a mount did not survive being idle")?;
     drop(progress);
-    let mut table = output::table(["idle sessions", "primary's CPU, ms/s", "resident memory"]);
+    let mut table = Table::new(&["idle sessions"], ["primary's CPU, ms/s", "resident memory"]);
     for (sessions, rounds) in &results {
         let cpu = middle(rounds, |it| it.cpu_ms_per_second);
         let memory = middle(rounds, |it| it.resident_bytes as f64);
-        table.add_row([sessions.to_string(), format!("{cpu:.2}"), bytes::show(memory)]);
+        table.row(&[&sessions.to_string()], [format!("{cpu:.2}"), bytes::show(memory)]);
     }
-    say(output::right(table, 0));
+    say(table);
     Ok(results)
 }
 

@@ -16,7 +16,8 @@ use super::Options;
 use crate::deployment::{Deployment, Mount};
 use crate::fill::CHUNK_BYTES;
 use crate::sequential::Sequential;
-use crate::{figure, interrupt, output, stats};
+use crate::table::Table;
+use crate::{figure, interrupt, stats};
 
 /// Not that of the first primary.
 const LOGGER_SITE: u32 = 2;
@@ -49,10 +50,9 @@ impl Turn {
         [self.median_seconds, self.longest_seconds, self.copies_seconds, self.further_copies]
     }
 
-    fn cells(&self) -> [String; 8] {
+    fn cells(&self) -> [String; 7] {
         let time = |seconds| format!("{:.2?}", Duration::from_secs_f64(seconds));
         [
-            self.case.to_owned(),
             self.round.to_string(),
             self.lines.to_string(),
             time(self.median_seconds),
@@ -79,11 +79,11 @@ pub(super) fn measure(options: &Options, dir: &Path) -> Result<Value> {
         turns.push(turn);
         Ok(vec![turn.quantities()])
     })?;
-    let heads =
-        ["", "round", "lines", "median", "longest", "copies", "view changes", "further copies"];
-    let mut table = output::table(heads);
-    table.add_rows(turns.iter().map(Turn::cells));
-    say(output::right(table, 1));
+    let titles =
+        ["round", "lines", "median", "longest", "copies", "view changes", "further copies"];
+    let mut table = Table::new(&[""], titles);
+    turns.iter().for_each(|turn| table.row(&[turn.case], turn.cells()));
+    say(table);
     let (trip, rate) = (2 * options.delay, options.rate.get() as f64 / 1e6);
     let notes =
         format!("{chunks} MiB at each site; round trip {trip:?}, uplinks of {rate} Mbit/s.");

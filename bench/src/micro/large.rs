@@ -18,6 +18,7 @@ use crate::figure::{self, interleave, ratios};
 use crate::fill::CHUNK_BYTES;
 use crate::free_space::FreeSpace;
 use crate::peers::{PeerMount, Peers};
+use crate::report::Report;
 use crate::sequential::Sequential;
 use crate::target::Backing as _;
 use crate::{caches, local_disk, procstat};
@@ -56,7 +57,13 @@ enum Reader {
 }
 
 /// Measures a file of `mebibytes` with the programs in `old` and with our own, and reports that.
-pub(super) fn run(old: &Path, mebibytes: usize, rounds: usize, options: &Options) -> Result<()> {
+pub(super) fn run(
+    old: &Path,
+    mebibytes: usize,
+    rounds: usize,
+    options: &Options,
+    mut report: Report<'_>,
+) -> Result<()> {
     let (Variant { read_on, compress, mtu }, paths) = (options.variant, &options.chosen.paths);
     let bytes = (mebibytes * CHUNK_BYTES) as u64;
     FreeSpace::of(&paths.dir).require(2 * u64::from(REPLICAS) * bytes, "--mebibytes")?;
@@ -109,7 +116,8 @@ pub(super) fn run(old: &Path, mebibytes: usize, rounds: usize, options: &Options
         "old": old, "mebibytes": mebibytes, "rounds": rounds, "disk": disk, "caches": caches,
         "mtu": mtu,
     });
-    figure::report(&Vec::from_iter(figures), &notes, &options, paths)
+    report.add("options", options);
+    figure::finish(report, &Vec::from_iter(figures), &notes)
 }
 
 /// Returns the [`QUANTITIES`] of the write and of the read.

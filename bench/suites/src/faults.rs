@@ -2,17 +2,15 @@
 
 use std::fmt;
 use std::path::Path;
-use std::time::Duration;
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 use bftfs_adversary::Role;
 use bftfs_dev::harness::bytes::Bytes;
 use bftfs_dev::harness::deployment::{Deployment, Mount};
-use bftfs_dev::harness::progress::Progress;
-use bftfs_dev::harness::{machine, output};
-use bftfs_dev::{MountMode, UpOptions, say};
+use bftfs_dev::harness::report::{Report, RunPaths};
+use bftfs_dev::harness::stats::Summary;
+use bftfs_dev::{MountMode, UpOptions};
 use clap::Args;
-use serde_json::json;
 
 mod away;
 mod disk;
@@ -20,10 +18,7 @@ mod kill;
 mod lie;
 mod load;
 pub mod rehearse;
-mod report;
 mod wiped;
-
-use report::Report;
 
 /// Options of `bftfs-bench faults`.
 #[derive(Debug, Args)]
@@ -64,7 +59,7 @@ pub struct FaultsOptions {
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     crashes: u32,
     #[command(flatten)]
-    paths: output::RunPaths,
+    paths: RunPaths,
 }
 
 /// A part of the measurements.
@@ -119,56 +114,43 @@ fn deploy(parent: &Path, choose: impl FnOnce(UpOptions) -> UpOptions) -> Result<
     Ok(deployment)
 }
 
+/// Formats the median and the worst of some times.
+fn in_seconds(times: Summary) -> [String; 2] {
+    [times.median, times.max].map(|value| format!("{value:.2} s"))
+}
+
+/// The same for numbers of bytes.
+fn in_megabytes(bytes: Summary) -> [String; 2] {
+    [bytes.median, bytes.max].map(|value| format!("{:.2} MB", value / 1e6))
+}
+
 /// Runs the measurements, prints their tables and writes their file.
 ///
 /// # Errors
 /// If a cluster cannot be set up, does not recover, or the file cannot be written.
 pub fn run(options: &FaultsOptions) -> Result<()> {
-    options.paths.check()?;
-    let mut settings = machine::describe();
-    settings.extend([
-        ("pinning", json!(machine::pinning())),
-        ("workers", json!(load::WORKERS)),
-        ("turns", json!(options.turns)),
-        ("turn_seconds", json!(options.seconds)),
-        ("missed_operations", json!(options.operations)),
-        ("state_bytes", json!(options.state_bytes)),
-        ("cluster", json!("4 replicas, strict, durability sync")),
-    ]);
+    let mut report = Report::new(&options.paths)?;
+    report.set("workers", load::WORKERS);
+    report.set("turns", options.turns);
+    report.set("turn_seconds", options.seconds);
+    report.set("missed_operations", options.operations);
+    report.set("state_bytes", options.state_bytes);
+    report.set("cluster", "4 replicas, strict, durability sync");
     let dir = &options.paths.dir;
-    let mut report = Report::new(settings);
     if options.wants(Part::Kill) {
-        report.kill = Some(kill::measure(dir, options.kills.into())?);
+        report.add("kill", kill::measure(dir, options.kills.into())?);
     }
     if options.wants(Part::Away) {
-        report.away = Some(away::measure(dir, options.absences, options.operations)?);
+        report.add("away", away::measure(dir, options.absences, options.operations)?);
     }
     if options.wants(Part::Wiped) {
-        report.wiped = Some(wiped::measure(dir, options.wipes, options.state_bytes)?);
+        report.add("wiped", wiped::measure(dir, options.wipes, options.state_bytes)?);
     }
     if options.wants(Part::Disk) {
-        report.disk = Some(disk::measure(dir, options.crashes)?);
+        report.add("disk", disk::measure(dir, options.crashes)?);
     }
     if options.wants(Part::Lie) {
-        measure_lies(options, dir, &mut report)?;
+        report.add("lies", lie::measure(options)?);
     }
-    say(report.tables());
-    options.paths.write(&report)
-}
-
-/// Measures every behaviour once in each position per round.
-fn measure_lies(options: &FaultsOptions, dir: &Path, report: &mut Report) -> Result<()> {
-    let (scenarios, window) = (options.scenarios(), Duration::from_secs(options.seconds.into()));
-    let progress = Progress::new(scenarios.len() * usize::from(options.rounds));
-    for round in 1..=options.rounds {
-        for &(role, position) in &scenarios {
-            let label = format!("round {round}: {role} as {position}");
-            progress.begin(&label);
-            let sample = lie::measure(dir, role, position, window, options.turns);
-            let sample = sample.with_context(|| label.clone())?;
-            progress.end(&format!("{label}: {sample}"));
-            report.add(role, position, sample);
-        }
-    }
-    Ok(())
+    report.finish()
 }

@@ -1,7 +1,6 @@
 //! fsx, the file system exerciser: random operations on one file whose every byte is known.
 
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -10,13 +9,12 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use bftfs_dev::harness::deployment::{Deployment, Mount};
-use bftfs_dev::harness::machine;
-use bftfs_dev::harness::output::{RunPaths, table};
 use bftfs_dev::harness::progress::Progress;
+use bftfs_dev::harness::report::{Report, RunPaths};
+use bftfs_dev::harness::table::Table;
 use bftfs_dev::{MountMode, say};
 use clap::{Args, ValueEnum};
 use serde::Serialize;
-use serde_json::{Value, json};
 
 use crate::LIKE_A_DISK;
 use crate::limited::{Finished, run};
@@ -86,13 +84,6 @@ pub struct FsxOptions {
     paths: RunPaths,
 }
 
-/// The whole report, as written to JSON.
-#[derive(Debug, Serialize)]
-struct Report {
-    settings: BTreeMap<&'static str, Value>,
-    modes: BTreeMap<&'static str, Exercise>,
-}
-
 /// The result of one mode.
 #[derive(Debug, Default, Serialize)]
 struct Exercise {
@@ -112,17 +103,17 @@ struct Exercise {
 /// If fsx cannot run, or it failed in a mode.
 pub fn exercise(options: &FsxOptions) -> Result<()> {
     let program = tool::installed("fsx", VERSION)?;
-    options.paths.check()?;
+    let mut report = Report::new(&options.paths)?;
     let mut deployment = Deployment::start(&options.paths.dir, |defaults| defaults)?;
     let modes = if options.modes.is_empty() { Mode::value_variants() } else { &options.modes };
     let seeds = options.operations.div_ceil(RUN_OPERATIONS);
     let progress = Progress::new(modes.len() * usize::try_from(seeds)?);
-    let mut settings = machine::describe();
-    settings.extend([("fsx", json!(VERSION)), ("seed", json!(options.seed))]);
+    report.set("fsx", VERSION);
+    report.set("seed", options.seed);
     // All modes run concurrently on one file system, which gives the replicas more to agree on.
     let mount = |mode: &Mode| Ok((mode.mount().name, deployment.mount(mode.mount())?));
     let mounts = modes.iter().map(mount).collect::<Result<Vec<_>>>()?;
-    let exercises = thread::scope(|scope| {
+    let exercises: Result<BTreeMap<_, _>> = thread::scope(|scope| {
         let begin = |(mode, point): (&'static str, PathBuf)| {
             let (program, deployment, progress) = (&program, &deployment, &progress);
             scope.spawn(move || {
@@ -133,36 +124,22 @@ pub fn exercise(options: &FsxOptions) -> Result<()> {
         let running: Vec<_> = mounts.into_iter().map(begin).collect();
         running.into_iter().map(|one| one.join().expect("it does not panic")).collect()
     });
-    let exercises: Result<_> = exercises;
-    let report = Report { settings, modes: exercises? };
+    let exercises = exercises?;
     deployment.unmount()?;
     drop(progress);
-    say(report.table());
-    options.paths.write(&report)?;
-    let failed = report.modes.values().filter(|exercise| exercise.failure.is_some()).count();
-    ensure!(failed == 0, "fsx fails in {failed} modes");
-    Ok(())
-}
-
-impl Report {
-    fn table(&self) -> String {
-        let mut table = table(["fsx", "operations", "per second", "unsupported", "failure"]);
-        let mut failures = String::new();
-        for (mode, exercise) in &self.modes {
-            let rate = exercise.operations as f64 / exercise.seconds;
-            table.add_row([
-                (*mode).to_owned(),
-                exercise.operations.to_string(),
-                format!("{rate:.0}"),
-                exercise.unsupported.join(", "),
-                exercise.failure.as_ref().map_or("none", |_| "see below").to_owned(),
-            ]);
-            if let Some(failure) = &exercise.failure {
-                let _ = write!(failures, "\n{mode}: {failure}\n");
-            }
-        }
-        format!("{table}\n{failures}")
+    let mut table = Table::new(&["fsx"], ["operations", "per second", "unsupported", "failure"]);
+    let mut failures = Vec::new();
+    for (mode, Exercise { unsupported, operations, seconds, failure }) in &exercises {
+        let rate = format!("{:.0}", *operations as f64 / seconds);
+        let result = failure.as_ref().map_or("none", |_| "see below").to_owned();
+        table.row(&[mode], [operations.to_string(), rate, unsupported.join(", "), result]);
+        failures.extend(failure.as_ref().map(|failure| format!("\n{mode}: {failure}\n")));
     }
+    say(format_args!("{table}\n{}", failures.concat()));
+    report.add("modes", &exercises);
+    report.finish()?;
+    ensure!(failures.is_empty(), "fsx fails in {} modes", failures.len());
+    Ok(())
 }
 
 /// The program, with its directories for one mount.

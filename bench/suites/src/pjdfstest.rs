@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use bftfs_dev::harness::deployment::{Deployment, Mount};
-use bftfs_dev::harness::machine;
-use bftfs_dev::harness::output::{RunPaths, table};
+use bftfs_dev::harness::local_disk::file_system;
+use bftfs_dev::harness::report::{Report, RunPaths};
+use bftfs_dev::harness::table::Table;
 use bftfs_dev::{MountMode, say};
 use clap::Args;
-use serde::Serialize;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::LIKE_A_DISK;
 use crate::ext4::Ext4;
@@ -58,25 +58,13 @@ pub struct PjdfstestOptions {
     paths: RunPaths,
 }
 
-/// The whole report, as written to JSON.
-#[derive(Debug, Serialize)]
-struct Report {
-    settings: BTreeMap<&'static str, Value>,
-    ext4: Cases,
-    bftfs: Cases,
-    /// Cases that pass on ext4 and not on bftfs.
-    worse: BTreeSet<String>,
-    /// Cases that cannot be tested, with the reason.
-    undecided: Vec<(&'static str, &'static str)>,
-}
-
 /// Runs the suite on both file systems, prints the differences and writes the report.
 ///
 /// # Errors
 /// If it cannot run, or a case passes on ext4 and not on bftfs.
 pub fn run_both(options: &PjdfstestOptions) -> Result<()> {
     let program = tool::installed("pjdfstest", VERSION)?;
-    options.paths.check()?;
+    let mut report = Report::new(&options.paths)?;
     let mut deployment = Deployment::start(&options.paths.dir, |defaults| defaults)?;
     let suite = Suite { program, filter: options.filter.clone(), minutes: options.minutes };
 
@@ -95,21 +83,22 @@ pub fn run_both(options: &PjdfstestOptions) -> Result<()> {
     let bftfs = suite.run_on(&point, own.is_ok(), &deployment.cluster.directory("log-bftfs")?)?;
     deployment.unmount()?;
 
-    let mut settings = machine::describe();
-    settings.extend([
-        ("pjdfstest", json!(VERSION)),
-        ("mode", json!(options.mode.name())),
-        ("compared_with", json!(bftfs_dev::harness::local_disk::file_system(&local))),
-        ("remounts", json!(own.is_ok())),
-    ]);
+    report.set("pjdfstest", VERSION);
+    report.set("mode", options.mode.name());
+    report.set("compared_with", file_system(&local));
+    report.set("remounts", own.is_ok());
     let mut worse = bftfs.worse_than(&ext4);
     let undecided: Vec<_> =
         UNDECIDABLE.into_iter().filter(|(name, _)| bftfs.is_skipped(name)).collect();
     worse.retain(|worse| undecided.iter().all(|(name, _)| name != worse));
-    let report = Report { settings, ext4, bftfs, worse, undecided };
-    say(report.tables());
-    options.paths.write(&report)?;
-    ensure!(report.worse.is_empty(), "{} cases pass on ext4 and not on bftfs", report.worse.len());
+    print_tables(&ext4, &bftfs, &worse);
+    undecided.iter().for_each(|(name, why)| say(format_args!("{name} is skipped on bftfs: {why}")));
+    report.add("ext4", ext4);
+    report.add("bftfs", bftfs);
+    report.add("worse", &worse);
+    report.add("undecided", undecided);
+    report.finish()?;
+    ensure!(worse.is_empty(), "{} cases pass on ext4 and not on bftfs", worse.len());
     Ok(())
 }
 
@@ -121,37 +110,22 @@ fn remounter(deployment: &Deployment) -> Result<String> {
     path.into_os_string().into_string().ok().context("--dir: the path is not UTF-8")
 }
 
-impl Report {
-    fn tables(&self) -> String {
-        let mut counts = table(["pjdfstest", "passed", "failed", "skipped"]);
-        for (name, cases) in [("ext4", &self.ext4), ("bftfs", &self.bftfs)] {
-            let count = |status| cases.count(status).to_string();
-            let [passed, failed, skipped] =
-                [Status::Passed, Status::Failed, Status::Skipped].map(count);
-            counts.add_row([name.to_owned(), passed, failed, skipped]);
-        }
-        let is_worse = |name: &String| self.worse.contains(name);
-        let worse = self.bftfs.iter().filter(|(name, _)| is_worse(name));
-        let neither = self.bftfs.failed().filter(|(name, _)| !is_worse(name));
-        let mut parts = vec![
-            counts.to_string(),
-            case_table("passes on ext4 and not on bftfs", worse),
-            case_table("passes neither on bftfs nor on ext4", neither),
-        ];
-        let undecided = self.undecided.iter();
-        parts.extend(undecided.map(|(name, why)| format!("{name} is skipped on bftfs: {why}")));
-        parts.retain(|part| !part.is_empty());
-        parts.join("\n\n")
+/// Prints the counts, and the cases that do not pass on bftfs. The `worse` ones pass on ext4.
+fn print_tables(ext4: &Cases, bftfs: &Cases, worse: &BTreeSet<String>) {
+    let mut counts = Table::new(&["pjdfstest"], ["passed", "failed", "skipped"]);
+    for (name, cases) in [("ext4", ext4), ("bftfs", bftfs)] {
+        let statuses = [Status::Passed, Status::Failed, Status::Skipped];
+        counts.row(&[name], statuses.map(|status| cases.count(status).to_string()));
     }
-}
-
-/// Draws a table of cases; returns an empty string if there are none.
-fn case_table<'a>(title: &str, cases: impl Iterator<Item = (&'a String, &'a Case)>) -> String {
-    let mut table = table([title, "message"]);
-    for (name, case) in cases {
-        table.add_row([name, &case.message]);
-    }
-    if table.is_empty() { String::new() } else { table.to_string() }
+    say(counts);
+    let row = |(name, case): (&String, &Case)| [name.clone(), case.message.clone()];
+    let only_here = bftfs.iter().filter(|(name, _)| worse.contains(*name));
+    let on_both = bftfs.failed().filter(|(name, _)| !worse.contains(*name));
+    let tables = [
+        Table::of_text(["passes on ext4 and not on bftfs", "message"], only_here.map(row)),
+        Table::of_text(["passes neither on bftfs nor on ext4", "message"], on_both.map(row)),
+    ];
+    tables.iter().filter(|table| !table.rows.is_empty()).for_each(say);
 }
 
 /// The program and its parameters.
@@ -165,7 +139,7 @@ impl Suite {
     /// Runs the suite in a directory of `root`. Tests may remount the file system if `remount` is
     /// set.
     fn run_on(&self, root: &Path, remount: bool, logs: &Path) -> Result<Cases> {
-        eprintln!("pjdfstest on {}", bftfs_dev::harness::local_disk::file_system(root));
+        eprintln!("pjdfstest on {}", file_system(root));
         let dir = root.join("pjdfstest");
         fs::create_dir(&dir)?;
         fs::set_permissions(root, fs::Permissions::from_mode(0o755))?;

@@ -8,22 +8,21 @@ use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
 use bftfs_dev::harness::deployment::{Deployment, Mount};
-use bftfs_dev::harness::output::RunPaths;
+use bftfs_dev::harness::local_disk;
 use bftfs_dev::harness::progress::Progress;
-use bftfs_dev::harness::{local_disk, machine};
+use bftfs_dev::harness::report::{Report, RunPaths};
 use bftfs_dev::{MountMode, say};
 use clap::Args;
-use serde_json::json;
 
 use crate::LIKE_A_DISK;
 
 mod catalog;
 mod contents;
-mod report;
+mod row;
 mod shell;
 
 use catalog::{ALL, Workload};
-use report::{Report, Row, State};
+use row::{Row, State};
 use shell::{Done, Shell};
 
 /// Time limit for preparing the input of a workload.
@@ -82,27 +81,25 @@ pub fn run(options: &WorkloadsOptions, write_lua: fn(&Path) -> Result<()>) -> Re
         catalog::packages(&chosen).iter().for_each(say);
         return Ok(());
     }
+    let mut report = Report::new(&options.paths)?;
     let workspace = Workspace::new(options, write_lua)?;
-    let mut settings = machine::describe();
-    settings.extend([
-        ("mode", json!(options.mode.name())),
-        ("full", json!(options.full)),
-        ("runs", json!(options.runs)),
-        ("local", json!(local_disk::file_system(&workspace.local))),
-    ]);
-    let mut report = Report { settings, workloads: BTreeMap::new() };
+    report.set("mode", options.mode.name());
+    report.set("full", options.full);
+    report.set("runs", options.runs);
+    report.set("local", local_disk::file_system(&workspace.local));
+    let mut rows = BTreeMap::new();
     let progress = Progress::new(chosen.len());
     for workload in chosen {
         progress.begin(workload.name);
         let row = workspace.work(workload, options.runs)?;
         progress.end(&format!("{}: {}", workload.name, row.summary()));
-        report.workloads.insert(workload.name, row);
+        rows.insert(workload.name, row);
     }
     workspace.close()?;
     drop(progress);
-    say(report.table());
-    options.paths.write(&report)?;
-    let failed = report.failed();
+    let failed = row::print(&rows);
+    report.add("workloads", rows);
+    report.finish()?;
     ensure!(failed.is_empty(), "failed: {}", failed.join(", "));
     Ok(())
 }
@@ -119,7 +116,6 @@ struct Workspace {
 impl Workspace {
     /// Starts a cluster and mounts it.
     fn new(options: &WorkloadsOptions, write_lua: fn(&Path) -> Result<()>) -> Result<Self> {
-        options.paths.check()?;
         let mut deployment = Deployment::start(&options.paths.dir, |defaults| defaults)?;
         let input = deployment.cluster.directory("input")?;
         write_lua(&input.join("lua"))?;

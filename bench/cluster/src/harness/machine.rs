@@ -28,6 +28,7 @@ pub fn describe() -> BTreeMap<&'static str, Value> {
         ("kernel", json!(read_line("/proc/sys/kernel/osrelease"))),
         ("cpu", json!(field("/proc/cpuinfo", "model name"))),
         ("cpus", json!(cpus())),
+        ("pinning", json!(pinning())),
         ("memory", json!(field("/proc/meminfo", "MemTotal"))),
         ("compiler", json!(compiler_version())),
         ("bftfs", json!(env!("CARGO_PKG_VERSION"))),

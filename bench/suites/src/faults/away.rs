@@ -8,12 +8,14 @@ use anyhow::{Context as _, Result};
 use bftfs_dev::harness::deployment::Deployment;
 use bftfs_dev::harness::progress::Progress;
 use bftfs_dev::harness::stats::Summary;
+use bftfs_dev::harness::table::Table;
 use bftfs_dev::harness::wait::Wait;
+use bftfs_dev::say;
 use rustix::process::Signal;
 use serde::Serialize;
 
-use super::deploy;
 use super::load::Load;
+use super::{deploy, in_megabytes, in_seconds};
 
 /// The replica that is absent, and one that is then stopped to prove that the first participates.
 const AWAY: u32 = 3;
@@ -41,7 +43,13 @@ pub(super) fn measure(dir: &Path, times: u16, operations: u64) -> Result<Away> {
         bytes.push(received as f64);
     }
     let summary = |samples: &[f64]| Summary::of(samples).context("there was no absence");
-    Ok(Away { seconds: summary(&seconds)?, bytes_received: summary(&bytes)? })
+    let (seconds, bytes_received) = (summary(&seconds)?, summary(&bytes)?);
+    drop(progress);
+    let mut table = Table::new(&["a replica returns"], ["median", "worst"]);
+    table.row(&["until it has caught up"], in_seconds(seconds));
+    table.row(&["received until then"], in_megabytes(bytes_received));
+    say(table);
+    Ok(Away { seconds, bytes_received })
 }
 
 fn once(dir: &Path, missed: u64) -> Result<(f64, u64)> {

@@ -12,10 +12,13 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use anyhow::{Result, anyhow, bail, ensure};
+use bftfs_dev::harness::bytes::Bytes;
 use bftfs_dev::harness::deployment::Deployment;
 use bftfs_dev::harness::progress::Progress;
+use bftfs_dev::harness::table::Table;
 use bftfs_dev::harness::wait::Wait;
 use bftfs_dev::harness::{interrupt, program};
+use bftfs_dev::say;
 use fastrand::Rng;
 use rustix::mount::UnmountFlags;
 use rustix::process::Signal;
@@ -96,6 +99,14 @@ pub(super) fn measure(dir: &Path, kills: u32) -> Result<Disks> {
         compared_bytes += compared;
     }
     deployment.catch_up()?;
+    drop(progress);
+    let title = format!("random sets of replicas are killed, {kills} times");
+    let mut table = Table::new(&[&title], [""]);
+    table.row(&["kills of all replicas"], [all_at_once.to_string()]);
+    table.row(&["acknowledged and found"], [Bytes(acknowledged_bytes).to_string()]);
+    table.row(&["compared"], [Bytes(compared_bytes).to_string()]);
+    table.row(&["a disk was full"], [if filled { "yes" } else { "not tested" }.to_owned()]);
+    say(table);
     Ok(Disks { kills, all_at_once, acknowledged_bytes, compared_bytes, filled })
 }
 

@@ -7,6 +7,8 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use bftfs_dev::harness::progress::Progress;
 use bftfs_dev::harness::stats::Summary;
+use bftfs_dev::harness::table::Table;
+use bftfs_dev::say;
 use bftfs_proto::config::LEASE_NANOS;
 use rustix::process::Signal;
 use serde::Serialize;
@@ -59,7 +61,15 @@ pub(super) fn measure(dir: &Path, kills: usize) -> Result<Killed> {
     };
     let pauses: Vec<f64> = moments.iter().map(pause).collect();
     let summary = |samples: &[f64]| Summary::of(samples).expect("kills are at least one");
-    Ok(Killed { resumed_ms: summary(&samples_ms), pause_ms: summary(&pauses), samples_ms })
+    let (resumed_ms, pause_ms) = (summary(&samples_ms), summary(&pauses));
+    drop(progress);
+    let title = format!("the primary is killed, {kills} times");
+    let mut table = Table::new(&[&title], ["median", "worst"]);
+    let cells = |it: Summary| [it.median, it.max].map(|value| format!("{value:.0} ms"));
+    table.row(&["until the next call succeeds"], cells(resumed_ms));
+    table.row(&["longest pause between two calls"], cells(pause_ms));
+    say(table);
+    Ok(Killed { resumed_ms, pause_ms, samples_ms })
 }
 
 pub(super) fn ms(duration: Duration) -> f64 {

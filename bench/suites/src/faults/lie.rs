@@ -1,21 +1,23 @@
 //! A replica alternates between correct and faulty behaviour under load.
 
-use std::fmt;
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, bail};
+use anyhow::{Context as _, Result, bail};
 use bftfs_adversary::Role;
 use bftfs_dev::harness::interrupt;
-use bftfs_dev::{Lie, UpOptions};
+use bftfs_dev::harness::progress::Progress;
+use bftfs_dev::harness::stats::Summary;
+use bftfs_dev::harness::table::Table;
+use bftfs_dev::{Lie, UpOptions, say};
 use rustix::process::Signal;
 use serde::Serialize;
 
-use super::Position;
-use super::deploy;
 use super::kill::ms;
 use super::load::{Load, longest_pause, rate};
+use super::{FaultsOptions, Position, deploy};
 
 /// Time for caches and connections to warm up.
 const WARM_UP: Duration = Duration::from_secs(1);
@@ -24,39 +26,78 @@ const ATTEMPTS: usize = 3;
 
 /// The measurements of one cluster.
 #[derive(Clone, Copy, Debug, Serialize)]
-pub(super) struct Sample {
+struct Sample {
     /// Calls per second while all replicas are correct.
-    pub honest_rate: f64,
+    honest_rate: f64,
     /// Calls per second while one is faulty.
-    pub lying_rate: f64,
+    lying_rate: f64,
     /// Calls per second in the second half of the faulty periods.
-    pub settled_rate: f64,
+    settled_rate: f64,
     /// From the first fault to the end of the first call that started after it.
-    pub resumed_ms: f64,
+    resumed_ms: f64,
     /// The longest time without a completed call during the first faulty period.
-    pub pause_ms: f64,
+    pause_ms: f64,
     /// Number of view changes.
-    pub views: u64,
+    views: u64,
 }
 
-impl fmt::Display for Sample {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "{:.0} calls/s, then {:.0}, then {:.0}; next call after {:.0} ms, pause {:.0} ms, \
-             view changes: {}",
-            self.honest_rate,
-            self.lying_rate,
-            self.settled_rate,
-            self.resumed_ms,
-            self.pause_ms,
-            self.views
-        )
+/// All samples of one behaviour in one position.
+#[derive(Debug, Default, Serialize)]
+pub(super) struct Lies {
+    samples: Vec<Sample>,
+}
+
+impl Lies {
+    fn cells(&self) -> [String; 6] {
+        let summary = |value: fn(&Sample) -> f64| {
+            let values = Vec::from_iter(self.samples.iter().map(value));
+            Summary::of(&values).expect("rounds are at least one")
+        };
+        let with_worst = |it: Summary| format!("{:.0} ({:.0})", it.median, it.max);
+        [
+            with_worst(summary(|it| it.resumed_ms)),
+            with_worst(summary(|it| it.pause_ms)),
+            format!("{:.0}", summary(|it| it.views as f64).median),
+            format!("{:.0}/s", summary(|it| it.honest_rate).median),
+            format!("{:.0} %", 100.0 * summary(|it| it.lying_rate / it.honest_rate).median),
+            format!("{:.0} %", 100.0 * summary(|it| it.settled_rate / it.honest_rate).median),
+        ]
     }
 }
 
-/// Measures `role` in a cluster of its own: `turns` times a correct period, then a faulty one.
+/// Measures every behaviour once in each position per round, and prints the table.
 pub(super) fn measure(
+    options: &FaultsOptions,
+) -> Result<BTreeMap<&'static str, BTreeMap<Position, Lies>>> {
+    let (scenarios, window) = (options.scenarios(), Duration::from_secs(options.seconds.into()));
+    let progress = Progress::new(scenarios.len() * usize::from(options.rounds));
+    let mut all: BTreeMap<_, BTreeMap<_, Lies>> = BTreeMap::new();
+    for round in 1..=options.rounds {
+        for &(role, position) in &scenarios {
+            let label = format!("round {round}: {role} as {position}");
+            progress.begin(&label);
+            let sample = sample(&options.paths.dir, role, position, window, options.turns);
+            let sample = sample.with_context(|| label.clone())?;
+            let Sample { honest_rate, lying_rate, .. } = sample;
+            progress.end(&format!("{label}: {honest_rate:.0} calls/s, then {lying_rate:.0}"));
+            all.entry(role.name()).or_default().entry(position).or_default().samples.push(sample);
+        }
+    }
+    drop(progress);
+    let waits = ["next call, ms (worst)", "longest pause, ms (worst)", "view changes"];
+    let titles = waits.into_iter().chain(["rate, correct", "faulty", "settled"]);
+    let mut table = Table::new(&["one faulty replica", "position"], titles);
+    for (role, positions) in &all {
+        for (position, lies) in positions {
+            table.row(&[role, &position.to_string()], lies.cells());
+        }
+    }
+    say(table);
+    Ok(all)
+}
+
+/// Measures `role` in a cluster of its own: `turns` times a correct period, then a faulty one.
+fn sample(
     dir: &Path,
     role: Role,
     position: Position,
@@ -129,4 +170,25 @@ struct Spans {
 fn pause(duration: Duration) -> Result<()> {
     thread::sleep(duration);
     interrupt::check()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn percentages_are_computed_per_sample() {
+        let sample = |honest_rate: f64, lying_rate: f64| Sample {
+            honest_rate,
+            lying_rate,
+            settled_rate: honest_rate,
+            resumed_ms: lying_rate,
+            pause_ms: 1.0,
+            views: 1,
+        };
+        let samples = vec![sample(100.0, 50.0), sample(200.0, 150.0), sample(400.0, 100.0)];
+        let cells = Lies { samples }.cells();
+        let wanted = ["100 (150)", "1 (1)", "1", "200/s", "50 %", "100 %"];
+        assert_eq!(cells, wanted);
+    }
 }

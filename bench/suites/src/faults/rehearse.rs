@@ -6,7 +6,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use bftfs_dev::harness::output;
+use bftfs_dev::harness::report::RunPaths;
 use bftfs_dev::harness::wait::Wait;
 use bftfs_dev::{UpOptions, say};
 use clap::Args;
@@ -25,7 +25,7 @@ pub struct RehearseOptions {
     #[arg(value_parser = ["upgrade"], default_value = "upgrade")]
     day: String,
     #[command(flatten)]
-    paths: output::RunPaths,
+    paths: RunPaths,
     /// Directory with `bftfs-node` and `bftfs-mount` of the release to begin with
     #[arg(long, value_name = "DIR")]
     old: Option<PathBuf>,

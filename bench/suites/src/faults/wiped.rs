@@ -15,15 +15,16 @@ use bftfs_dev::harness::fill::{self, CHUNK_BYTES};
 use bftfs_dev::harness::free_space::FreeSpace;
 use bftfs_dev::harness::interrupt;
 use bftfs_dev::harness::stats::Summary;
+use bftfs_dev::harness::table::Table;
 use bftfs_dev::harness::wait::Wait;
-use bftfs_dev::{Counters, ReplicaReport};
+use bftfs_dev::{Counters, ReplicaReport, say};
 use bftfs_proto::config::CHECKPOINT_INTERVAL_SEQS;
 use serde::Serialize;
 use serde_json::Value;
 
 use super::away::check_participation;
-use super::deploy;
 use super::load::{Load, rate};
+use super::{deploy, in_megabytes, in_seconds};
 
 /// The replica that loses its disk, and one that is then stopped to prove that the first
 /// participates.
@@ -100,7 +101,7 @@ pub(super) fn measure(dir: &Path, times: u16, state: Bytes) -> Result<Wiped> {
     let summary = |value: fn(&Loss) -> f64| {
         Summary::of(&losses.iter().map(value).collect::<Vec<_>>()).context("there was no loss")
     };
-    Ok(Wiped {
+    let wiped = Wiped {
         state_bytes,
         state_seconds: summary(|loss| loss.state.seconds)?,
         state_bytes_received: summary(|loss| loss.state.bytes as f64)?,
@@ -108,7 +109,17 @@ pub(super) fn measure(dir: &Path, times: u16, state: Bytes) -> Result<Wiped> {
         voting_seconds: summary(|loss| loss.voting.seconds)?,
         voting_bytes_received: summary(|loss| loss.voting.bytes as f64)?,
         load_rate: summary(|loss| loss.load_rate)?,
-    })
+    };
+    let title = format!("a replica lost its disk, {} of state", Bytes(state_bytes));
+    let mut table = Table::new(&[&title], ["median", "worst"]);
+    table.row(&["until it has the state"], in_seconds(wiped.state_seconds));
+    table.row(&["received until then"], in_megabytes(wiped.state_bytes_received));
+    table.row(&["until it votes again"], in_seconds(wiped.voting_seconds));
+    table.row(&["received until then"], in_megabytes(wiped.voting_bytes_received));
+    let rates = [wiped.load_rate.median, wiped.load_rate.min];
+    table.row(&["calls meanwhile"], rates.map(|rate| format!("{rate:.0}/s")));
+    say(table);
+    Ok(wiped)
 }
 
 /// Executes operations until the files are covered by a stable checkpoint of every replica. Then

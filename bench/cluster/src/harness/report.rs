@@ -1,13 +1,16 @@
-//! Reports: their tables and files.
+//! The files of reports.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
 use clap::Args;
-use comfy_table::{CellAlignment, Table, presets};
 use serde::Serialize;
+use serde_json::{Value, json};
 use tempfile::TempDir;
+
+use super::machine;
+use crate::say;
 
 /// Where a benchmark or a suite keeps its data and writes its report.
 #[derive(Debug, Args, Serialize)]
@@ -40,20 +43,39 @@ impl RunPaths {
     }
 }
 
-/// An empty table with these titles.
-pub fn table(titles: impl IntoIterator<Item = impl Into<String>>) -> Table {
-    let mut table = Table::new();
-    table.load_style(presets::UTF8_FULL_CONDENSED);
-    table.set_header(titles.into_iter().map(Into::<String>::into));
-    table
+/// The machine, the settings and the results of a run, as `--json` writes them. Each part prints
+/// its own [`Table`](super::table::Table) as soon as it is measured.
+#[derive(Debug)]
+pub struct Report<'a> {
+    paths: &'a RunPaths,
+    json: Value,
 }
 
-/// Aligns the columns from `first` on to the right.
-pub fn right(mut table: Table, first: usize) -> Table {
-    for column in table.column_iter_mut().skip(first) {
-        column.set_cell_alignment(CellAlignment::Right);
+impl<'a> Report<'a> {
+    /// Begins with a description of the machine.
+    ///
+    /// # Errors
+    /// If one of the paths cannot be used, so that nothing is measured in vain.
+    pub fn new(paths: &'a RunPaths) -> Result<Self> {
+        paths.check()?;
+        Ok(Self { paths, json: json!({"settings": machine::describe()}) })
     }
-    table
+
+    /// Records a setting.
+    pub fn set(&mut self, name: &str, value: impl Serialize) {
+        self.json["settings"][name] = json!(value);
+    }
+
+    /// Records the results of a part.
+    pub fn add(&mut self, name: &str, results: impl Serialize) {
+        self.json[name] = json!(results);
+    }
+
+    /// Prints the CPUs that were used, and writes the file if one was asked for.
+    pub fn finish(self) -> Result<()> {
+        say(machine::pinning());
+        self.paths.write(&self.json)
+    }
 }
 
 /// Fails before the measurements if a report could not be written after them.

@@ -1,13 +1,11 @@
-//! The results of the workloads.
+//! The result of a workload, as a row of the table.
 
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
 
-use bftfs_dev::harness::output::table;
 use bftfs_dev::harness::stats::median;
-use comfy_table::CellAlignment;
+use bftfs_dev::harness::table::Table;
+use bftfs_dev::say;
 use serde::Serialize;
-use serde_json::Value;
 
 use super::shell::Done;
 
@@ -90,39 +88,15 @@ impl State {
     }
 }
 
-/// The whole report, as written to JSON.
-#[derive(Debug, Serialize)]
-pub(super) struct Report {
-    pub(super) settings: BTreeMap<&'static str, Value>,
-    pub(super) workloads: BTreeMap<&'static str, Row>,
-}
-
-impl Report {
-    pub(super) fn failed(&self) -> Vec<&'static str> {
-        let rows = self.workloads.iter().filter(|(_, row)| row.state == State::Failed);
-        rows.map(|(name, _)| *name).collect()
+/// Prints the table, and below it why workloads have failed. Returns their names.
+pub(super) fn print(rows: &BTreeMap<&'static str, Row>) -> Vec<&'static str> {
+    let mut table = Table::new(&["workload", "result", "missing"], ["local", "mounted", "ratio"]);
+    for (name, row) in rows {
+        let lacks = if row.state == State::Failed { "" } else { &row.note };
+        table.row(&[name, row.state.name(), lacks], row.cells());
     }
-
-    pub(super) fn table(&self) -> String {
-        let mut table = table(["workload", "result", "local", "mounted", "ratio", "missing"]);
-        let mut notes = String::new();
-        for (name, row) in &self.workloads {
-            let [local, mounted, ratio] = row.cells();
-            let lacks = match row.state {
-                State::Unsupported | State::Missing => row.note.clone(),
-                State::Passed | State::Failed => String::new(),
-            };
-            let state = row.state.name().to_owned();
-            table.add_row([(*name).to_owned(), state, local, mounted, ratio, lacks]);
-            if row.state == State::Failed {
-                let _ = write!(notes, "\n{name}: {}\n", row.note);
-            }
-        }
-        for column in 2..5 {
-            if let Some(column) = table.column_mut(column) {
-                column.set_cell_alignment(CellAlignment::Right);
-            }
-        }
-        format!("{table}\n{notes}")
-    }
+    say(table);
+    let failed = rows.iter().filter(|(_, row)| row.state == State::Failed);
+    failed.clone().for_each(|(name, row)| say(format_args!("\n{name}: {}", row.note)));
+    failed.map(|(name, _)| *name).collect()
 }

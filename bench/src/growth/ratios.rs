@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use super::dimensions::Dimension;
 use super::trial::{Cost, Phase};
-use crate::output;
+use crate::table::Table;
 
 /// A higher ratio is marked, if the work grows with the size.
 const RATIO_MAX: f64 = 15.0;
@@ -69,14 +69,13 @@ impl Row {
     }
 
     fn cells(&self) -> impl Iterator<Item = String> {
-        let name = format!("{}{}", self.phase, if self.same_work { " (same work)" } else { "" });
         let figures = [
             self.cpu_seconds.cells(1.0, 3),
             self.operations.cells(1.0, 0),
             self.mount_peak_bytes.cells(MIB, 0),
             self.replica_peak_bytes.cells(MIB, 0),
         ];
-        std::iter::once(name).chain(figures.into_iter().flatten())
+        figures.into_iter().flatten()
     }
 }
 
@@ -100,13 +99,14 @@ impl fmt::Display for Growth {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let figures = ["CPU, s", "operations", "mount, MiB", "replica, MiB"];
         let titles = figures.into_iter().flat_map(|title| [title, "×"]);
-        let mut table = output::table(std::iter::once("phase").chain(titles));
+        let mut table = Table::new(&["phase"], titles);
         for row in &self.phases {
-            table.add_row(row.cells().collect::<Vec<_>>());
+            let suffix = if row.same_work { " (same work)" } else { "" };
+            table.row(&[&[row.phase, suffix].concat()], row.cells());
         }
         let [small, large] = self.sizes;
         writeln!(f, "{}: {small} → {large} {}", self.name, self.unit)?;
-        writeln!(f, "{}", output::right(table, 1))
+        writeln!(f, "{table}")
     }
 }
 
@@ -127,16 +127,16 @@ mod tests {
             let cost = Cost { mount_cpu_seconds: 0.5, replica_cpu_seconds, ..Cost::default() };
             Phase { name: "write", same_work, cost: Cost { operations, ..cost } }
         };
-        Row::new(&phase(operations[0], 0.5), &phase(operations[1], 1.5)).cells().take(5).collect()
+        Row::new(&phase(operations[0], 0.5), &phase(operations[1], 1.5)).cells().take(4).collect()
     }
 
     #[test]
     fn a_ratio_is_marked_above_the_bound_of_its_kind_of_work() {
-        assert_eq!(cells(false, [2, 30]), ["write", "1.000 → 2.000", "2.0", "2 → 30", "15.0"]);
-        assert_eq!(cells(false, [2, 31])[4], "! 15.5");
-        let same = ["write (same work)", "1.000 → 2.000", "! 2.0", "2 → 3", "1.5"];
+        assert_eq!(cells(false, [2, 30]), ["1.000 → 2.000", "2.0", "2 → 30", "15.0"]);
+        assert_eq!(cells(false, [2, 31])[3], "! 15.5");
+        let same = ["1.000 → 2.000", "! 2.0", "2 → 3", "1.5"];
         assert_eq!(cells(true, [2, 3]), same);
-        assert_eq!(cells(false, [0, 15])[4], "–");
-        assert_eq!(cells(false, [0, 16])[4], "! –");
+        assert_eq!(cells(false, [0, 15])[3], "–");
+        assert_eq!(cells(false, [0, 16])[3], "! –");
     }
 }
