@@ -47,7 +47,7 @@ pub(crate) struct Options {
     chosen: Chosen,
     #[command(flatten)]
     links: Links,
-    /// Source tree with a Makefile or with C files [default: the built-in Lua 5.4]
+    /// Source tree whose C files make one program [default: the built-in Lua 5.4]
     #[arg(long, value_name = "DIR")]
     tree: Option<PathBuf>,
     /// Copies of the tree per run

@@ -1,14 +1,14 @@
 //! A FUSE file system that passes every call to a directory: the minimum cost of any FUSE mount.
 //!
 //! Like `bftfs-mount` it lets the kernel cache neither entries nor attributes (time to live 0).
-//! File contents are cached until the file's times or size change.
+//! File contents are cached until the file's times or size change. Only the user who mounts it has
+//! access, and it makes no special files.
 
 use std::fs;
 use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, ensure};
 use clap::Args;
-use fuser::{MountOption, SessionACL};
 use rustix::process::{Resource, Rlimit, Signal};
 
 pub(crate) mod child;
@@ -26,9 +26,6 @@ pub(crate) struct Options {
     dir: PathBuf,
     /// Mount point, an empty directory
     mount_point: PathBuf,
-    /// Allow access by other users; the kernel then checks permissions
-    #[arg(long)]
-    allow_other: bool,
     /// End together with the parent process
     #[arg(long, hide = true)]
     die_with_parent: bool,
@@ -54,12 +51,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     // The kernel has already applied the caller's umask.
     rustix::process::umask(rustix::fs::Mode::empty());
 
-    let mut config = fuse::config("bftfs-passthrough");
-    if options.allow_other {
-        config.mount_options.push(MountOption::DefaultPermissions);
-        config.acl = SessionACL::All;
-    }
-    fuse::serve(filesystem, &mount_point, &config)
+    fuse::serve(filesystem, &mount_point, &fuse::config("bftfs-passthrough"))
 }
 
 /// Raises the limit of open files: every inode that the kernel refers to is one here.

@@ -7,8 +7,7 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
 
-use super::phases::walk;
-use super::tree::{Build, Tree};
+use super::tree::Tree;
 use crate::machine::compiler;
 use crate::{interrupt, program};
 
@@ -17,23 +16,8 @@ const PROGRAM: &str = "andrew-program";
 
 /// Builds the copy of `tree` in `root` and runs the resulting program.
 pub(super) fn build(tree: &Tree, root: &Path) -> Result<()> {
-    match &tree.build {
-        Build::Make => make(root),
-        Build::Compile { output } => {
-            let objects = compile(tree, root)?;
-            link(root, &objects)?;
-            check_program(root, output.as_deref())
-        }
-    }
-}
-
-fn make(root: &Path) -> Result<()> {
-    let before = walk(root, &mut |_, _| Ok(()))?;
-    // An outer make's jobserver must not make this one parallel.
-    run(Command::new("make").arg("-j1").env_remove("MAKEFLAGS").env_remove("MFLAGS"), root)?;
-    let after = walk(root, &mut |_, _| Ok(()))?;
-    ensure!(after.len() > before.len(), "make succeeded but created no file");
-    Ok(())
+    link(root, &compile(tree, root)?)?;
+    check_program(root, tree.output)
 }
 
 fn compile(tree: &Tree, root: &Path) -> Result<Vec<PathBuf>> {

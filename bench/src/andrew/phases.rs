@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result, ensure};
 
 use super::make;
-use super::tree::{Source, Tree};
+use super::tree::Tree;
 use crate::interrupt;
 
 /// Bytes per read(2) and write(2), as in cp(1).
@@ -86,10 +86,9 @@ fn copy_files(tree: &Tree, root: &Path) -> Result<()> {
     Ok(())
 }
 
-fn write_file(path: &Path, source: &Source) -> Result<()> {
-    let mode = if source.executable { 0o755 } else { 0o644 };
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(path)?;
-    for chunk in source.bytes.chunks(CHUNK_BYTES) {
+fn write_file(path: &Path, source: &[u8]) -> Result<()> {
+    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o644).open(path)?;
+    for chunk in source.chunks(CHUNK_BYTES) {
         file.write_all(chunk)?;
     }
     Ok(())
@@ -105,7 +104,7 @@ fn check_size(tree: &Tree, path: &Path, metadata: &Metadata) -> Result<()> {
         return Ok(());
     }
     let source = expected(tree, path)?;
-    let (wanted, found) = (source.bytes.len() as u64, metadata.len());
+    let (wanted, found) = (source.len() as u64, metadata.len());
     ensure!(found == wanted, "{} has {found} bytes, not {wanted}", path.display());
     Ok(())
 }
@@ -116,7 +115,7 @@ fn read_files(tree: &Tree, root: &Path) -> Result<()> {
         if entry.file_type()?.is_dir() {
             return Ok(());
         }
-        compare_file(&entry.path(), &expected(tree, path)?.bytes, &mut buffer)
+        compare_file(&entry.path(), expected(tree, path)?, &mut buffer)
     })?;
     check_complete(tree, &found)
 }
@@ -139,7 +138,7 @@ fn compare_file(path: &Path, wanted: &[u8], buffer: &mut [u8]) -> Result<()> {
     Ok(())
 }
 
-fn expected<'a>(tree: &'a Tree, path: &Path) -> Result<&'a Source> {
+fn expected<'a>(tree: &'a Tree, path: &Path) -> Result<&'a Vec<u8>> {
     tree.files
         .get(path)
         .with_context(|| format!("{} exists, but was never created", path.display()))

@@ -8,7 +8,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use serde::Serialize;
 
 use super::phases::walk;
-use super::tree::{Build, Tree};
+use super::tree::Tree;
 
 /// The state of a copy of the tree after all phases.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -17,8 +17,7 @@ pub(crate) struct TreeResult {
     pub files: usize,
     /// Directories, without the root.
     pub dirs: usize,
-    /// BLAKE3 over names and contents, in hex. Build products are included only if we chose the
-    /// compiler's flags: an external Makefile may write dates into them.
+    /// BLAKE3 over names and contents, in hex.
     pub digest: String,
 }
 
@@ -39,13 +38,10 @@ impl TreeResult {
         for path in &files {
             let full = root.join(path);
             let source = tree.files.get(path);
-            if source.is_none() && tree.build == Build::Make {
-                continue;
-            }
             let bytes =
                 fs::read(&full).with_context(|| format!("cannot read {}", full.display()))?;
             ensure!(
-                source.is_none_or(|source| source.bytes == bytes),
+                source.is_none_or(|source| *source == bytes),
                 "{} is no longer the file that was copied",
                 full.display()
             );

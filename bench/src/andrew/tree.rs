@@ -39,18 +39,6 @@ const LUA_LAYOUT: &[(&str, &[&str])] = &[
 /// The directory of Lua's headers.
 const LUA_HEADERS: &str = "include";
 
-/// How a tree is built.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Build {
-    /// Compiles every `.c` file, one at a time, and links all objects into one program.
-    Compile {
-        /// The program's expected output; `None` accepts any.
-        output: Option<String>,
-    },
-    /// Runs `make -j1` in the tree's root.
-    Make,
-}
-
 /// A source tree, with relative paths.
 #[derive(Debug)]
 pub(crate) struct Tree {
@@ -59,17 +47,9 @@ pub(crate) struct Tree {
     /// Every directory below the root, parents first.
     pub dirs: Vec<PathBuf>,
     /// Every file and its contents.
-    pub files: BTreeMap<PathBuf, Source>,
-    /// How it is built.
-    pub build: Build,
-}
-
-/// A source file.
-#[derive(Debug)]
-pub(crate) struct Source {
-    pub bytes: Vec<u8>,
-    /// Scripts that a Makefile runs must stay executable.
-    pub executable: bool,
+    pub files: BTreeMap<PathBuf, Vec<u8>>,
+    /// The expected output of the program that its C files make; `None` accepts any.
+    pub output: Option<&'static str>,
 }
 
 impl Tree {
@@ -77,18 +57,17 @@ impl Tree {
     pub(crate) fn lua() -> Self {
         let mut files = BTreeMap::new();
         for &(name, bytes) in LUA_SOURCES.iter().chain([&MAIN_SOURCE]) {
-            let source = Source { bytes: bytes.to_vec(), executable: false };
-            files.insert(lua_path(name), source);
+            files.insert(lua_path(name), bytes.to_vec());
         }
         Self {
             name: format!("{LUA_VERSION} (from the crate lua-src)"),
             dirs: parents(files.keys()),
             files,
-            build: Build::Compile { output: Some(MAIN_OUTPUT.to_owned()) },
+            output: Some(MAIN_OUTPUT),
         }
     }
 
-    /// Reads the tree under `root`, which must have a Makefile or C files.
+    /// Reads the tree under `root`, which must have C files.
     ///
     /// # Errors
     /// If it cannot be read, contains anything but files and directories, is larger than 1 GiB, or
@@ -98,20 +77,12 @@ impl Tree {
             name: root.display().to_string(),
             dirs: Vec::new(),
             files: BTreeMap::new(),
-            build: Build::Make,
+            output: None,
         };
         let mut budget = TREE_BYTES_MAX;
         tree.read_dir(root, Path::new(""), &mut budget)
             .with_context(|| format!("cannot use {} as the source tree", root.display()))?;
-        let makefiles = ["GNUmakefile", "makefile", "Makefile"];
-        if !makefiles.iter().any(|name| tree.files.contains_key(Path::new(name))) {
-            ensure!(
-                tree.c_files().next().is_some(),
-                "{} has neither a Makefile nor a .c file: there is nothing to build",
-                root.display()
-            );
-            tree.build = Build::Compile { output: None };
-        }
+        ensure!(tree.c_files().next().is_some(), "{} has no .c file to build", root.display());
         Ok(tree)
     }
 
@@ -135,7 +106,7 @@ impl Tree {
                 .context("it is larger than 1 GiB; give a smaller one, or --copies")?;
             let bytes =
                 fs::read(&full).with_context(|| format!("cannot read {}", full.display()))?;
-            self.files.insert(path, Source { bytes, executable: is_executable(&metadata) });
+            self.files.insert(path, bytes);
         }
         Ok(())
     }
@@ -150,7 +121,7 @@ impl Tree {
             fs::create_dir(root.join(dir))?;
         }
         for (path, source) in &self.files {
-            fs::write(root.join(path), &source.bytes)?;
+            fs::write(root.join(path), source)?;
         }
         Ok(())
     }
@@ -171,17 +142,12 @@ impl Tree {
 
     /// Returns the total size of all files, in bytes.
     pub(crate) fn bytes(&self) -> usize {
-        self.files.values().map(|source| source.bytes.len()).sum()
+        self.files.values().map(Vec::len).sum()
     }
 }
 
 fn has_extension(path: &Path, wanted: &str) -> bool {
     path.extension().is_some_and(|extension| extension == wanted)
-}
-
-fn is_executable(metadata: &fs::Metadata) -> bool {
-    use std::os::unix::fs::PermissionsExt as _;
-    metadata.permissions().mode() & 0o111 != 0
 }
 
 /// Returns the place in the tree of a file from Lua's flat source folder.
@@ -237,15 +203,12 @@ mod tests {
     }
 
     #[test]
-    fn a_tree_on_disk_is_read_with_modes_and_build() {
+    fn a_tree_on_disk_is_read_with_its_directories() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         fs::create_dir_all(dir.path().join("a/b")).expect("mkdir");
         fs::write(dir.path().join("a/b/x.c"), "int main(void) { return 0; }").expect("write");
         let tree = Tree::read(dir.path()).expect("a C tree");
         assert_eq!(tree.dirs, [Path::new("a"), Path::new("a/b")]);
-        assert_eq!(tree.build, Build::Compile { output: None });
-        fs::write(dir.path().join("Makefile"), "all:\n").expect("write");
-        assert_eq!(Tree::read(dir.path()).expect("a make tree").build, Build::Make);
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt as _;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use fuser::TimeOrNow;
-use rustix::fs::{FileType, Mode, OFlags, Timespec, UTIME_NOW, UTIME_OMIT};
+use rustix::fs::{Mode, OFlags, Timespec, UTIME_NOW, UTIME_OMIT};
 
 /// Returns the flags of open(2).
 pub(super) fn open_flags(flags: i32) -> OFlags {
@@ -22,18 +22,6 @@ pub(super) fn io_flags(flags: i32) -> OFlags {
 
 pub(super) fn raw_mode(mode: fuser::Mode) -> Mode {
     Mode::from_raw_mode(mode.bits().into())
-}
-
-pub(super) fn raw_kind(kind: fuser::FileType) -> FileType {
-    match kind {
-        fuser::FileType::RegularFile => FileType::RegularFile,
-        fuser::FileType::Directory => FileType::Directory,
-        fuser::FileType::Symlink => FileType::Symlink,
-        fuser::FileType::NamedPipe => FileType::Fifo,
-        fuser::FileType::Socket => FileType::Socket,
-        fuser::FileType::CharDevice => FileType::CharacterDevice,
-        fuser::FileType::BlockDevice => FileType::BlockDevice,
-    }
 }
 
 /// Converts an optional time to set.

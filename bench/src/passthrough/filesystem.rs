@@ -20,7 +20,7 @@ use rustix::fs::{
 };
 use rustix::io::{Errno, Result};
 
-use super::convert::{io_flags, open_flags, raw_kind, raw_mode, read_full, timespec};
+use super::convert::{io_flags, open_flags, raw_mode, read_full, timespec};
 use super::nodes::{Node, Nodes, file_type};
 use crate::fuse::{self, Handles, Listing};
 
@@ -39,17 +39,8 @@ impl Passthrough {
         Ok(Self { nodes, files: Handles::default(), dirs: Handles::default() })
     }
 
-    /// Changes the owner of a new file to the caller, and looks the file up.
-    fn made(&self, owner: Owner, parent: INodeNo, name: &OsStr) -> Result<FileAttr> {
-        let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        let fd = rustix::fs::openat(&*self.nodes.node(parent)?, name, flags, Mode::empty())?;
-        self.nodes.give(parent, fd, owner.uid, owner.gid)?;
-        self.nodes.lookup(parent, name)
-    }
-
     fn create_file(
         &self,
-        owner: Owner,
         (parent, name): (INodeNo, &OsStr),
         mode: Mode,
         flags: i32,
@@ -58,7 +49,6 @@ impl Passthrough {
         let kept = OFlags::EXCL | OFlags::TRUNC;
         let flags = io_flags(flags) | (open_flags(flags) & kept) | OFlags::CREATE;
         let file = rustix::fs::openat(&*self.nodes.node(parent)?, name, flags, mode)?;
-        self.nodes.give(parent, &file, owner.uid, owner.gid)?;
         let attributes = self.nodes.lookup(parent, name)?;
         Ok((attributes, self.files.open(File::from(file))))
     }
@@ -180,28 +170,6 @@ impl Filesystem for Passthrough {
         }
     }
 
-    fn mknod(
-        &self,
-        _req: &Request,
-        parent: INodeNo,
-        name: &OsStr,
-        kind: FileType,
-        mode: fuser::Mode,
-        _umask: fuser::Mode,
-        rdev: u32,
-        owner: Owner,
-        _labels: &[SecurityContext<'_>],
-        reply: ReplyEntry,
-    ) {
-        let kind = raw_kind(kind);
-        let mode = raw_mode(mode);
-        let made = self
-            .nodes
-            .node(parent)
-            .and_then(|parent| rustix::fs::mknodat(&*parent, name, kind, mode, rdev.into()));
-        reply_entry(reply, made.and_then(|()| self.made(owner, parent, name)));
-    }
-
     fn mkdir(
         &self,
         _req: &Request,
@@ -209,14 +177,14 @@ impl Filesystem for Passthrough {
         name: &OsStr,
         mode: fuser::Mode,
         _umask: fuser::Mode,
-        owner: Owner,
+        _owner: Owner,
         _labels: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         let mode = raw_mode(mode);
         let dir = self.nodes.node(parent);
         let made = dir.and_then(|dir| rustix::fs::mkdirat(&*dir, name, mode));
-        reply_entry(reply, made.and_then(|()| self.made(owner, parent, name)));
+        reply_entry(reply, made.and_then(|()| self.nodes.lookup(parent, name)));
     }
 
     fn unlink(&self, _req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
@@ -238,13 +206,13 @@ impl Filesystem for Passthrough {
         parent: INodeNo,
         link_name: &OsStr,
         target: &Path,
-        owner: Owner,
+        _owner: Owner,
         _labels: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         let dir = self.nodes.node(parent);
         let made = dir.and_then(|dir| rustix::fs::symlinkat(target, &*dir, link_name));
-        reply_entry(reply, made.and_then(|()| self.made(owner, parent, link_name)));
+        reply_entry(reply, made.and_then(|()| self.nodes.lookup(parent, link_name)));
     }
 
     fn rename(
@@ -293,12 +261,12 @@ impl Filesystem for Passthrough {
         _umask: fuser::Mode,
         flags: OpenFlags,
         _kill_suid_gid: bool,
-        owner: Owner,
+        _owner: Owner,
         _labels: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
         let mode = raw_mode(mode);
-        let made = self.create_file(owner, (parent, name), mode, flags.0);
+        let made = self.create_file((parent, name), mode, flags.0);
         fuse::reply_created(reply, made.map_err(errno), FopenFlags::empty());
     }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use fuser::{FileAttr, FileType, INodeNo};
-use rustix::fs::{AtFlags, Mode, OFlags, Stat};
+use rustix::fs::{Mode, OFlags, Stat};
 use rustix::io::{Errno, Result};
 
 use crate::fuse::References;
@@ -116,19 +116,6 @@ impl Nodes {
             blksize: u32::try_from(stat.st_blksize).map_err(|_| Errno::IO)?,
             flags: 0,
         })
-    }
-
-    /// Gives a new file to the caller, as the kernel does in a local file system: the group is the
-    /// directory's if that has the set-group-ID bit (inode(7)).
-    pub(super) fn give(&self, parent: INodeNo, made: impl AsFd, uid: u32, gid: u32) -> Result<()> {
-        let parent = self.node(parent)?.stat()?;
-        let stat = rustix::fs::statat(&made, "", AtFlags::EMPTY_PATH)?;
-        let gid = if parent.st_mode & 0o2000 == 0 { gid } else { stat.st_gid };
-        if (stat.st_uid, stat.st_gid) == (uid, gid) {
-            return Ok(());
-        }
-        let (uid, gid) = (rustix::fs::Uid::from_raw(uid), rustix::fs::Gid::from_raw(gid));
-        rustix::fs::chownat(made, "", Some(uid), Some(gid), AtFlags::EMPTY_PATH)
     }
 }
 

@@ -88,25 +88,6 @@ fn a_target_that_changes_a_source_is_reported() {
 }
 
 #[test]
-fn a_tree_with_a_makefile_is_built_by_make() {
-    let bench = Bench::new();
-    let tree = bench.path("tree");
-    fs::create_dir(&tree).expect("mkdir");
-    fs::write(tree.join("Makefile"), "hello: hello.c\n\tcc -o hello hello.c\n").expect("write");
-    fs::write(tree.join("hello.c"), "int main(void) { return 0; }\n").expect("write");
-    let argument = format!("--tree={}", tree.display());
-    let output = bench.run(&["--runs=2", &argument]);
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    assert_eq!(bench.report()["result"]["files"], 3);
-    bench.assert_clean();
-
-    fs::write(tree.join("Makefile"), "all:\n\tfalse\n").expect("write");
-    let output = bench.run(&["--runs=1", &argument]);
-    assert!(!output.status.success());
-    bench.assert_clean();
-}
-
-#[test]
 fn a_peer_that_cannot_be_installed_is_reported_and_the_others_are_measured() {
     let bench = Bench::new();
     let programs = bench.path("bin");
