@@ -69,7 +69,8 @@ fn a_new_key_gives_back_the_numbers_that_were_used_up_at_level_1() {
 
 #[test]
 fn a_client_that_is_always_refused_pauses_between_its_openings() {
-    let net = &mut Net::new(4);
+    // Only at level 1 can a thief use up the numbers of a client's sessions.
+    let net = &mut Net::at_level(4, 1);
     let thief = net.mount(2);
     send_to_all(net, thief, &opening(net, u64::MAX));
     net.run(SECOND);

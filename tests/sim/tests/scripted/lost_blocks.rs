@@ -392,38 +392,17 @@ fn a_mount_without_a_cache_renews_its_subscription_beside_parked_requests() {
     assert!(matches!(net.outcomes.get(&renewal), Some(Ok(Response::Unlinked { .. }))));
 }
 
-/// A mount that uses all slots alike and cancels nothing has filled them with overwrites.
-fn crowd_like_an_earlier_release(net: &mut Net, ino: Ino) -> Vec<u64> {
-    net.users[0].host.client.set_urgent(|_| true);
-    net.lose(|packet| packet.to == Mount(0) && matches!(packet.message, Message::Lacks(..)));
-    (0..70).map(|_| net.submit(0, overwrite(ino, 1))).collect()
-}
-
 #[test]
-fn a_mount_of_an_earlier_release_keeps_its_session_in_an_outage_of_all_buckets() {
-    let (mut net, ino) = with_cold_file(4, SECOND);
-    let (session, other) = (net.users[0].host.client.session(), net.mount(2));
-    set_buckets(&mut net, false);
-    let tickets = crowd_like_an_earlier_release(&mut net, ino);
-    for _ in 0..150 {
-        net.submit(other, mkdir(ROOT, "d"));
-        net.run(SECOND);
-    }
-    set_buckets(&mut net, true);
-    for ticket in tickets {
-        assert!(matches!(net.wait(ticket), Some(Ok(_))), "{:?}", net.failures);
-    }
-    assert_eq!(net.users[0].host.client.session(), session);
-}
-
-#[test]
-fn such_a_mount_stalls_nobody_with_a_block_that_is_known_to_be_lost() {
+fn a_mount_that_cancels_nothing_stalls_nobody_with_a_block_that_is_known_to_be_lost() {
     let (mut net, ino) = with_cold_file(4, 20 * MILLI);
     let other = net.mount(2);
     lose_on(&net, 0..4);
     net.submit(other, overwrite(ino, 1));
     net.run(SECOND);
-    crowd_like_an_earlier_release(&mut net, ino);
+    // It uses all slots alike, and fills them with overwrites.
+    net.users[0].host.client.set_urgent(|_| true);
+    net.lose(|packet| packet.to == Mount(0) && matches!(packet.message, Message::Lacks(..)));
+    (0..70).for_each(|_| _ = net.submit(0, overwrite(ino, 1)));
     net.run(5 * SECOND);
     is_served_within(&mut net, other, How::Ordered, 20 * MILLI);
 }

@@ -56,7 +56,7 @@ fn a_replica_with_its_next_key_agrees_that_the_former_one_was_right() {
 #[test]
 fn at_level_1_replicas_tell_that_they_cannot_prove_a_change() {
     for (former, is_wrong) in [(3, false), (77, true)] {
-        let net = &mut Net::new(4);
+        let net = &mut Net::at_level(4, 1);
         let admin = net.mount(1);
         net.call(admin, set(3, former, Some(13))).unwrap();
         net.run(5 * SECOND);
