@@ -67,6 +67,11 @@ impl PartialState {
         let [first, .., last] = self.came;
         last.after(STATUS_BUSY_NANOS) < now || first.after(SLOW.1) < now
     }
+
+    /// Whether hardly any blocks have arrived for so long that several replicas were asked.
+    fn is_stuck(&self, now: Mono) -> bool {
+        self.came[0].after(RECEIVING_NANOS) < now
+    }
 }
 
 /// How far this replica is behind the stable checkpoint of the others.
@@ -247,9 +252,27 @@ impl<S: Service> Transfer<'_, S> {
     /// checkpoints, so they may have dropped that one. Blocks that have arrived are not fetched
     /// again. A faulty replica may offer old states that only it has, and serve them slowly. So one
     /// offer of each replica counts although the transfer has not stalled.
+    ///
+    /// If the log leads from one of the two states to the other, either will do, and each gets its
+    /// time. No correct replica may have the later one: this replica may have signed it, and lost
+    /// it in a crash.
     fn is_better(&self, transfer: &PartialState, from: ReplicaId, seq: Seq) -> bool {
-        let is_first = !transfer.offered_by.contains(&from);
-        transfer.root.seq < seq && (is_first || transfer.is_stalled(self.now))
+        let (target, is_first) = (transfer.root.seq, !transfer.offered_by.contains(&from));
+        if seq <= target {
+            return seq < target && transfer.is_stuck(self.now) && self.log_leads(seq, target);
+        }
+        let has_failed = transfer.is_stuck(self.now)
+            || transfer.is_stalled(self.now) && !self.log_leads(target, seq);
+        is_first || has_failed
+    }
+
+    /// Whether all batches after `from`, up to `to`, are decided here and have their requests.
+    fn log_leads(&self, from: Seq, to: Seq) -> bool {
+        (from.0..to.0).all(|before| {
+            let slot = self.log.get(Seq(before).next());
+            let batch = slot.and_then(|slot| slot.batch(&slot.decided?));
+            batch.is_some_and(|batch| self.pool.missing_of(batch).is_empty())
+        })
     }
 
     /// Gives up a transfer if the log leads to its state after all, because a vote was only late.
@@ -257,12 +280,7 @@ impl<S: Service> Transfer<'_, S> {
     /// propose nothing, and be replaced.
     pub(super) fn prefer_log(&mut self) {
         let Some(transfer) = &self.lag.partial else { return };
-        let is_complete = |seq| {
-            let batch = self.log.get(Seq(seq)).and_then(|slot| slot.batch(&slot.decided?));
-            batch.is_some_and(|batch| self.pool.missing_of(batch).is_empty())
-        };
-        let mut between = self.settled.0 + 1..=transfer.root.seq.0;
-        if !self.repair.is_stalled() && between.all(is_complete) {
+        if !self.repair.is_stalled() && self.log_leads(self.settled, transfer.root.seq) {
             self.learn_of_stable(transfer.certificate.clone());
             self.abandon_transfer();
         }
