@@ -6,7 +6,7 @@
 //! give equal runs, event for event. Simulated are the network ([`network`]), the disks ([`disk`]),
 //! clocks and crashes ([`world`]), Byzantine replicas ([`cast`]) and clients ([`rogue`]).
 //! [`invariants`] are checked after every step, the histories of the clients ([`workload`]) at the
-//! end.
+//! end. [`scripted`] is a cluster without seeds, which a test or a fuzzer drives.
 
 pub mod cast;
 pub mod clock;
@@ -25,6 +25,7 @@ mod organisation;
 pub mod past;
 pub mod register;
 pub mod rogue;
+pub mod scripted;
 pub mod signatures;
 mod sites;
 mod storage;

@@ -3,8 +3,7 @@
 use bftfs_fs::{Operation, Response};
 use bftfs_proto::engine::{Record, Recovery};
 use bftfs_proto::types::ReplicaId;
-
-use super::net::{Net, key};
+use bftfs_sim::scripted::{Net, key};
 
 /// A replica with the key of this number gets another, or is removed.
 pub(crate) fn set(replica: u32, former: u32, new: Option<u32>) -> Operation {

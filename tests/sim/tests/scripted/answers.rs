@@ -4,10 +4,10 @@ use bftfs_fs::Operation;
 use bftfs_proto::config::LEASE_NANOS;
 use bftfs_proto::engine::Input;
 use bftfs_proto::message::{Body, Message};
+use bftfs_sim::scripted::End::{Machine, Mount};
+use bftfs_sim::scripted::*;
 
 use super::liar::Liar;
-use super::net::End::{Machine, Mount};
-use super::net::*;
 
 /// Two mounts of a client start at once. The second is told to try the next number. The view
 /// changes in between. Its faulty primary shows the second request to two replicas only.

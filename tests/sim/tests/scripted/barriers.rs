@@ -4,11 +4,11 @@ use bftfs_fs::{Errno, Operation, ROOT, Rule};
 use bftfs_proto::config::PIPELINE_BATCHES;
 use bftfs_proto::message::{Body, Data, Message, Request};
 use bftfs_proto::types::{ClientId, ReplicaId, SessionId, SlotIndex, View};
+use bftfs_sim::scripted::End::{Machine, Mount};
+use bftfs_sim::scripted::*;
 
 use super::keys;
 use super::liar::Liar;
-use super::net::End::{Machine, Mount};
-use super::net::*;
 
 const BACKUPS: &[usize] = &[1, 2, 3];
 const FORMER: u32 = 102;

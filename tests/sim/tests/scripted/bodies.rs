@@ -5,9 +5,9 @@ use bftfs_proto::config::BATCH_REQUESTS_MAX;
 use bftfs_proto::message::{Body, Data, Message, Request};
 use bftfs_proto::replica::Fault;
 use bftfs_proto::types::{ClientId, ReplicaId, Seq, SessionId, SlotIndex};
+use bftfs_sim::scripted::*;
 
 use super::liar::Liar;
-use super::net::*;
 
 const BACKUPS: [usize; 3] = [1, 2, 3];
 

@@ -6,11 +6,11 @@ use std::collections::BTreeMap;
 use bftfs_fs::{Operation, ROOT};
 use bftfs_proto::message::{Checkpoint, Message};
 use bftfs_proto::types::ReplicaId;
+use bftfs_sim::scripted::End::Machine;
+use bftfs_sim::scripted::*;
 
 use super::hiding::{assert_median, cluster};
 use super::liar::Liar;
-use super::net::End::Machine;
-use super::net::*;
 
 /// The milliseconds of so many calls at once, which replica 0 looks at late and does not answer.
 fn together(net: &mut Net, calls: usize, delay_millis: u64) -> Vec<u64> {

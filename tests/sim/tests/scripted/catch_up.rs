@@ -5,10 +5,10 @@ use bftfs_proto::Digest;
 use bftfs_proto::config::{FETCH_BLOCK_PAUSE_NANOS, FETCH_BLOCKS_MAX, FETCH_PAUSE_NANOS};
 use bftfs_proto::message::{Batch, Data, Fetch, Message, PrePrepare, StateRoot};
 use bftfs_proto::types::{Seq, View};
+use bftfs_sim::scripted::End::Machine;
+use bftfs_sim::scripted::*;
 
 use super::liar::Liar;
-use super::net::End::Machine;
-use super::net::*;
 
 /// The others execute up to `seq` without it. Returns their mount.
 pub(crate) fn fall_behind(net: &mut Net, seq: u64) -> usize {

@@ -4,11 +4,11 @@ use bftfs_fs::{Errno, Operation, ROOT};
 use bftfs_proto::config::MESSAGE_STEPS_MAX;
 use bftfs_proto::message::{Message, Tag};
 use bftfs_proto::types::ReplicaId;
+use bftfs_sim::scripted::End::{Machine, Mount};
+use bftfs_sim::scripted::*;
 
 use super::admin::set;
 use super::generations::{concerns, insist};
-use super::net::End::{Machine, Mount};
-use super::net::*;
 
 /// Replica 0 gets another port.
 fn moved(turn: usize) -> Operation {

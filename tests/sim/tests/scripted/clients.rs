@@ -5,11 +5,11 @@ use bftfs_proto::config::STATUS_BUSY_NANOS;
 use bftfs_proto::engine::Input;
 use bftfs_proto::message::{Answer, Basis, Body, Message, Phase, Request};
 use bftfs_proto::types::{ClientId, ReplicaId, SlotIndex, View};
+use bftfs_sim::scripted::End::{Machine, Mount};
+use bftfs_sim::scripted::*;
 
 use super::catch_up::fall_behind;
 use super::liar::Liar;
-use super::net::End::{Machine, Mount};
-use super::net::*;
 
 /// Each of them hears the replies to both.
 #[test]

@@ -4,10 +4,10 @@ use bftfs_fs::history::HistoryChange;
 use bftfs_fs::{Errno, Ino, Operation, ROOT, Response, SetAttributes, Touch};
 use bftfs_proto::message::{Data, Message, Read};
 use bftfs_proto::types::{ClientId, ReplicaId, View};
+use bftfs_sim::scripted::End::{Machine, Mount};
+use bftfs_sim::scripted::*;
 
 use super::liar::Liar;
-use super::net::End::{Machine, Mount};
-use super::net::*;
 
 pub(crate) const BLOCK: u32 = 32 << 10;
 pub(crate) const BLOCKS: u32 = 8;

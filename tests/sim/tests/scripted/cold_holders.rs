@@ -2,12 +2,12 @@
 
 use bftfs_fs::history::HistoryChange;
 use bftfs_fs::{Allocation, Ino, Operation, ROOT, Response, SetAttributes, Touch};
+use bftfs_sim::scripted::End::Mount;
+use bftfs_sim::scripted::*;
 use fastrand::Rng;
 
 use super::cold::{chill, copy};
 use super::lost_blocks::{overwrite, set_buckets};
-use super::net::End::Mount;
-use super::net::*;
 
 const BLOCK: u64 = 32 << 10;
 const HOLDER: usize = 1;

@@ -3,11 +3,11 @@
 use bftfs_fs::{Ino, Operation, ROOT, Response, Touch};
 use bftfs_proto::Digest;
 use bftfs_proto::client::How;
+use bftfs_sim::scripted::End::Mount;
+use bftfs_sim::scripted::*;
 
 use super::cold::*;
 use super::lost_blocks::{is_served_within, lose_on, overwrite, set_buckets, uses_of};
-use super::net::End::Mount;
-use super::net::*;
 
 fn strict_read(ino: Ino) -> Operation {
     Operation::Read { ino, offset: 0, length: 10, touch: Touch::Always }

@@ -7,10 +7,9 @@ use bftfs_proto::message::Answer;
 use bftfs_proto::service::{Context, Reading, Service};
 use bftfs_proto::types::{ClientId, Seq, SessionId, Wall};
 use bftfs_proto::{Digest, Tree};
+use bftfs_sim::scripted::encode;
 use bftfs_state_memory::Memory;
 use fastrand::Rng;
-
-use super::net::encode;
 
 fn place(rng: &mut Rng) -> u32 {
     rng.u32(0..4) * (32 << 10) + if rng.bool() { 0 } else { rng.u32(0..32 << 10) }

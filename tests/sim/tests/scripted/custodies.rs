@@ -2,9 +2,8 @@
 
 use bftfs_fs::{Errno, LockKind, ROOT, Response};
 use bftfs_proto::engine::Input;
-
-use super::net::End::Mount;
-use super::net::*;
+use bftfs_sim::scripted::End::Mount;
+use bftfs_sim::scripted::*;
 
 /// The holder is cut off for so many seconds while another mount wants the lock. Meanwhile the view
 /// changes, and a replica restarts. After 15 s it loses its delegation and its last write.

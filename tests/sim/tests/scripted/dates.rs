@@ -5,9 +5,9 @@ use std::mem;
 use bftfs_fs::ROOT;
 use bftfs_proto::config::TIME_LAG_NANOS;
 use bftfs_proto::types::Wall;
+use bftfs_sim::scripted::*;
 
 use super::liar::Liar;
-use super::net::*;
 
 /// The primary orders an empty batch of this time. Returns whether the others execute it.
 fn is_executed(net: &mut Net, time: Wall) -> bool {

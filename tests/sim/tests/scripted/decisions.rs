@@ -7,10 +7,10 @@ use bftfs_fs::{Errno, Operation, ROOT};
 use bftfs_proto::engine::{Input, Record};
 use bftfs_proto::message::{Data, Decided, Fetch, Message, ViewChange};
 use bftfs_proto::types::{ReplicaId, Seq, View};
+use bftfs_sim::scripted::End::Machine;
+use bftfs_sim::scripted::*;
 
 use super::liar::Liar;
-use super::net::End::Machine;
-use super::net::*;
 
 const FAULTY: End = Machine(1);
 

@@ -5,9 +5,8 @@ use bftfs_fs::{Errno, Operation, ROOT};
 use bftfs_proto::config::{CLIENT_PENDING_REQUESTS_MAX, SIGNED_TOGETHER_MAX};
 use bftfs_proto::message::{Body, Message, Request, sign_together};
 use bftfs_proto::types::{ClientId, ReplicaId, SlotIndex};
-
-use super::net::End::{Machine, Mount};
-use super::net::*;
+use bftfs_sim::scripted::End::{Machine, Mount};
+use bftfs_sim::scripted::*;
 
 /// Requests of client 1 with these numbers in one slot, under one signature.
 fn signed(net: &Net, mount: usize, slot: u16, numbers: &[u64]) -> Vec<Request> {

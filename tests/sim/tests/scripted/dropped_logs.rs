@@ -3,12 +3,12 @@
 use bftfs_fs::Operation;
 use bftfs_proto::message::{Body, Checkpoint, Data, Message, Request};
 use bftfs_proto::types::{ReplicaId, Seq, SessionId, SlotIndex, View};
+use bftfs_sim::scripted::End::Machine;
+use bftfs_sim::scripted::*;
 
 use super::hiding::{cluster, show, view};
 use super::liar::Liar;
 use super::load::write;
-use super::net::End::Machine;
-use super::net::*;
 
 pub(crate) fn assert_in_time(net: &Net, began: u64) {
     let millis = (net.nanos - began) / MILLI;

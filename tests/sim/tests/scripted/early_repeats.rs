@@ -6,10 +6,10 @@ use bftfs_fs::Operation;
 use bftfs_proto::Digest;
 use bftfs_proto::message::{Message, Phase};
 use bftfs_proto::types::View;
+use bftfs_sim::scripted::End::{Machine, Mount};
+use bftfs_sim::scripted::*;
 
 use super::hiding::{cluster, view};
-use super::net::End::{Machine, Mount};
-use super::net::*;
 
 /// What replica 1 sends in place of the message in this packet, or in addition.
 fn lie(packet: Packet) -> Option<Message> {

@@ -14,8 +14,7 @@ mod undo;
 mod views;
 
 use bftfs_proto::replica::Fault;
-
-use super::net::{FAULT, Net};
+use bftfs_sim::scripted::{FAULT, Net};
 
 /// Runs a scene on four replicas, twice: it must go well without the fault, and wrong with it.
 #[track_caller]

@@ -4,9 +4,9 @@
 use std::panic::catch_unwind;
 
 use bftfs_proto::replica::Fault;
+use bftfs_sim::scripted::FAULT;
 
 use super::neighbours::revoked;
-use super::net::FAULT;
 use super::{answers, decisions, members, own_requests, primary, reads, successors, vouching};
 
 #[track_caller]

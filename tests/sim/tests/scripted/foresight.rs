@@ -2,9 +2,9 @@
 
 use bftfs_fs::{Errno, LockKind, Outcome, ROOT, Response};
 use bftfs_proto::message::{Body, Data, Message, Request};
+use bftfs_sim::scripted::*;
 
 use super::liar::Liar;
-use super::net::*;
 
 const BACKUPS: [usize; 3] = [1, 2, 3];
 

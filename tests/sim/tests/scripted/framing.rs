@@ -5,11 +5,11 @@ use bftfs_fs::{Operation, ROOT};
 use bftfs_proto::config::{BATCH_REQUESTS_MAX, VIEW_TIMEOUT_NANOS};
 use bftfs_proto::message::{Body, Data, Message, Request, Status};
 use bftfs_proto::types::{Seq, SessionId, SlotIndex, View};
+use bftfs_sim::scripted::End::Machine;
+use bftfs_sim::scripted::*;
 
 use super::admin::set;
 use super::liar::Liar;
-use super::net::End::Machine;
-use super::net::*;
 
 const FAULTY: End = Machine(0);
 const CORRECT: [usize; 3] = [1, 2, 3];

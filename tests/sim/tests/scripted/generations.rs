@@ -1,16 +1,13 @@
 //! Members that are one or two changes behind the others.
 
 use bftfs_fs::{Errno, Operation, ROOT};
-use bftfs_proto::Digest;
-use bftfs_proto::auth::MacKey;
 use bftfs_proto::engine::Input;
-use bftfs_proto::frame::verify;
 use bftfs_proto::message::{Data, Message};
 use bftfs_proto::types::{Principal, ReplicaId, Seq};
+use bftfs_sim::scripted::End::{Machine, Mount};
+use bftfs_sim::scripted::*;
 
 use super::admin::{awaited, set};
-use super::net::End::{Machine, Mount};
-use super::net::*;
 
 /// The checkpoint with which a change in one of the first batches takes effect.
 const END: Seq = Seq(384);
@@ -254,8 +251,7 @@ fn shown_to_successor(before: bool) {
     net.cluster.follow(net.hosts[0].replica.members().clone());
     let next = net.start(3, key(23), Vec::new());
     let from = Principal::Replica(ReplicaId(2));
-    let link = MacKey::derive(&[0; 32], &Digest::ZERO, from, from);
-    let begun = verify(&link, from, &link.seal(&begun.expect("it has begun").encode())).unwrap();
+    let begun = framed(from, &begun.expect("it has begun")).unwrap();
     net.step(next, Input::Message(from, begun));
     assert_eq!(net.accused, []);
 }

@@ -4,12 +4,12 @@ use bftfs_fs::Operation;
 use bftfs_proto::engine::Record;
 use bftfs_proto::message::{Batch, Body, Checkpoint, Data, Message, PrePrepare};
 use bftfs_proto::types::{ReplicaId, Seq, View};
+use bftfs_sim::scripted::End::{Machine, Mount};
+use bftfs_sim::scripted::*;
 
 use super::cold::create;
 use super::hiding::{assert_median, cluster, show};
 use super::liar::Liar;
-use super::net::End::{Machine, Mount};
-use super::net::*;
 
 fn stable_of_primary(net: &Net) -> Option<Message> {
     net.hosts[0].records.iter().rev().find_map(|record| match record {

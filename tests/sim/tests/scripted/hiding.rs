@@ -3,11 +3,11 @@
 use bftfs_fs::Operation;
 use bftfs_proto::message::{Body, Data, Message, Request};
 use bftfs_proto::types::{SlotIndex, View};
+use bftfs_sim::scripted::End::Machine;
+use bftfs_sim::scripted::*;
 
 use super::liar::Liar;
 use super::load::write;
-use super::net::End::Machine;
-use super::net::*;
 
 pub(crate) fn cluster() -> Net {
     let mut net = Net::new(4);

@@ -5,10 +5,10 @@ use bftfs_proto::config::PIPELINE_BATCHES;
 use bftfs_proto::engine::Input;
 use bftfs_proto::message::{Body, Data, Message, Request};
 use bftfs_proto::types::{ClientId, ReplicaId};
+use bftfs_sim::scripted::End::{Machine, Mount};
+use bftfs_sim::scripted::*;
 
 use super::liar::Liar;
-use super::net::End::{Machine, Mount};
-use super::net::*;
 
 /// Client 2 gets the key of this number. Without a rule it is revoked.
 pub(super) fn new_key(number: u32, rule: Option<Rule>) -> Operation {

@@ -7,10 +7,10 @@ use bftfs_proto::engine::Input;
 use bftfs_proto::message::{Batch, Data, Decided, Message, NewView, PrePrepare, ViewChange, Vote};
 use bftfs_proto::replica::choose;
 use bftfs_proto::types::{ReplicaId, Seq, View};
+use bftfs_sim::scripted::End::{Machine, Mount};
+use bftfs_sim::scripted::*;
 
 use super::liar::Liar;
-use super::net::End::{Machine, Mount};
-use super::net::*;
 
 const LAGGARD: End = Machine(3);
 

@@ -7,12 +7,12 @@ use bftfs_fs::Operation;
 use bftfs_proto::Digest;
 use bftfs_proto::message::{Body, Message, PrePrepare, Request};
 use bftfs_proto::types::View;
+use bftfs_sim::scripted::End::{Machine, Mount};
+use bftfs_sim::scripted::*;
 
 use super::hiding::{assert_median, cluster, show, view};
 use super::liar::Liar;
 use super::load::write;
-use super::net::End::{Machine, Mount};
-use super::net::*;
 
 /// Replica 0, which leaves out replica 3.
 pub(crate) struct Primary {

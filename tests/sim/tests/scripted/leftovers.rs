@@ -2,9 +2,8 @@
 
 use bftfs_fs::{Operation, ROOT, Response, SetAttributes};
 use bftfs_proto::message::{Data, Message};
-
-use super::net::End::{Machine, Mount};
-use super::net::*;
+use bftfs_sim::scripted::End::{Machine, Mount};
+use bftfs_sim::scripted::*;
 
 /// A mount that reaches only replica 1 truncates a file, and dies. The next mount writes and syncs
 /// it. 150 s after the death, replica 1 forwards the truncation. Perhaps the cluster `is_busy` in

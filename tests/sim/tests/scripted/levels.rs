@@ -1,9 +1,9 @@
 //! The level follows the machines that are members.
 
 use bftfs_fs::Operation;
+use bftfs_sim::scripted::*;
 
 use super::admin::{awaited, recovered, set};
-use super::net::*;
 
 /// These replicas start again with programs of this level.
 fn upgrade(net: &mut Net, replicas: impl Iterator<Item = u32>, level: u32) {

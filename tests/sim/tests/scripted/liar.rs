@@ -3,9 +3,8 @@
 use bftfs_proto::auth::Signature;
 use bftfs_proto::message::{Batch, Message, PrePrepare, Request, ViewChange, Vote};
 use bftfs_proto::types::{ReplicaId, Seq, View};
-
-use super::net::End::Machine;
-use super::net::{MILLI, Net, key};
+use bftfs_sim::scripted::End::Machine;
+use bftfs_sim::scripted::{MILLI, Net, key};
 
 /// A VIEW-CHANGE from before the first checkpoint, without a signature.
 pub(crate) fn view_change(replica: u32, view: u64, prepared: &[Vote]) -> ViewChange {

@@ -4,9 +4,8 @@ use std::cell::Cell;
 
 use bftfs_fs::{Operation, ROOT};
 use bftfs_proto::message::{Data, Message};
-
-use super::net::End::{Machine, Mount};
-use super::net::*;
+use bftfs_sim::scripted::End::{Machine, Mount};
+use bftfs_sim::scripted::*;
 
 pub(crate) fn write(bytes: usize) -> Operation {
     Operation::Write { ino: ROOT, offset: 0, append: false, data: vec![0; bytes].into() }

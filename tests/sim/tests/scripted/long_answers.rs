@@ -2,10 +2,10 @@
 
 use bftfs_fs::{Operation, ROOT, Response, Touch};
 use bftfs_proto::message::{Message, Tag};
+use bftfs_sim::scripted::End::Mount;
+use bftfs_sim::scripted::*;
 
 use super::admin::set;
-use super::net::End::Mount;
-use super::net::*;
 
 fn is_long(packet: &Packet) -> bool {
     matches!(&packet.message, Message::Reply(reply) if reply.answer.is_some() && reply.size > 2000)

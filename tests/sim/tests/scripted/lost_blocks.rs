@@ -7,11 +7,11 @@ use bftfs_fs::{
 use bftfs_proto::client::{ClientInput, Failure, How};
 use bftfs_proto::message::{Body, Data, Message};
 use bftfs_proto::types::{Mono, View};
+use bftfs_sim::scripted::End::{Machine, Mount};
+use bftfs_sim::scripted::*;
 
 use super::cold::*;
 use super::liar::Liar;
-use super::net::End::{Machine, Mount};
-use super::net::*;
 
 const TIMEOUT: u64 = 30 * SECOND;
 

@@ -2,11 +2,11 @@
 
 use bftfs_fs::{Ino, Operation, ROOT};
 use bftfs_proto::message::{Data, Fetch, Message};
+use bftfs_sim::scripted::End::Machine;
+use bftfs_sim::scripted::*;
 use bftfs_state::{Digest, value_digest};
 
 use super::cold::*;
-use super::net::End::Machine;
-use super::net::*;
 
 /// A cluster whose replica 3 is cut off.
 fn without_replica_3() -> Net {

@@ -42,7 +42,6 @@ mod lost_blocks;
 mod lost_in_transfers;
 mod members;
 mod neighbours;
-mod net;
 mod newcomers;
 mod next_keys;
 mod nudges;

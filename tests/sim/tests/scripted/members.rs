@@ -5,11 +5,11 @@ use bftfs_proto::config::LEASE_NANOS;
 use bftfs_proto::engine::Input;
 use bftfs_proto::message::{Body, Data, Message};
 use bftfs_proto::types::Seq;
+use bftfs_sim::scripted::End::{Machine, Mount};
+use bftfs_sim::scripted::*;
 
 use super::admin::{awaited, recovered, set};
 use super::liar::Liar;
-use super::net::End::{Machine, Mount};
-use super::net::*;
 
 /// The checkpoint with which a change in one of the first batches takes effect.
 const END: Seq = Seq(384);

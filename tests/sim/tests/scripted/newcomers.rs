@@ -4,10 +4,10 @@ use bftfs_fs::{Operation, ROOT};
 use bftfs_proto::engine::Input;
 use bftfs_proto::message::{Data, Message};
 use bftfs_proto::types::ReplicaId;
+use bftfs_sim::scripted::End::Machine;
+use bftfs_sim::scripted::*;
 
 use super::admin::{recovered, set};
-use super::net::End::Machine;
-use super::net::*;
 
 /// Replica 2 is down, so the old machine of replica 3 signs a change of the view after batch `seq`,
 /// and any checkpoint before. So many `messages` of replica 1 bear these signatures. They reach the

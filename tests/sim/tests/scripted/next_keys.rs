@@ -1,10 +1,10 @@
 //! A machine gets its next key before it knows that its epoch has ended.
 
 use bftfs_proto::message::Message;
+use bftfs_sim::scripted::End::Machine;
+use bftfs_sim::scripted::*;
 
 use super::admin::set;
-use super::net::End::Machine;
-use super::net::*;
 
 /// It would count that signature, and be accused for the certificate.
 #[test]

@@ -2,10 +2,9 @@
 
 use bftfs_fs::Errno;
 use bftfs_proto::message::Message;
+use bftfs_sim::scripted::End::{Machine, Mount};
+use bftfs_sim::scripted::*;
 use bytes::Bytes;
-
-use super::net::End::{Machine, Mount};
-use super::net::*;
 
 /// The nudges of the correct replicas arrive 20 ms apart. Replica 3 sends many others in between.
 #[test]

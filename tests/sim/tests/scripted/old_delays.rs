@@ -3,11 +3,11 @@
 use bftfs_fs::Operation;
 use bftfs_proto::message::{Message, Status};
 use bftfs_proto::types::{Seq, View};
+use bftfs_sim::scripted::End::Machine;
+use bftfs_sim::scripted::*;
 
 use super::hiding::{cluster, view};
 use super::liar::Liar;
-use super::net::End::Machine;
-use super::net::*;
 
 fn status(net: &Net, suspects: bool, wanted: Option<View>) -> Message {
     let (view, stable, executed) = (view(net), Seq(0), net.hosts[2].replica.executed());

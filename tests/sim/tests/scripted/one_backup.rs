@@ -3,12 +3,12 @@
 use bftfs_fs::Operation;
 use bftfs_proto::message::{Message, Phase};
 use bftfs_proto::types::View;
+use bftfs_sim::scripted::End::{Machine, Mount};
+use bftfs_sim::scripted::*;
 
 use super::hiding::cluster;
 use super::left_out::Primary;
 use super::load::write;
-use super::net::End::{Machine, Mount};
-use super::net::*;
 
 /// What the primary tells the caller.
 #[derive(Clone, Copy)]

@@ -2,9 +2,8 @@
 
 use bftfs_proto::message::{Answer, Basis, Body, Message, Request};
 use bftfs_proto::types::{ClientId, ReplicaId};
-
-use super::net::End::{Machine, Mount};
-use super::net::*;
+use bftfs_sim::scripted::End::{Machine, Mount};
+use bftfs_sim::scripted::*;
 
 #[test]
 fn a_refusal_that_says_decided_names_no_undecided_number() {

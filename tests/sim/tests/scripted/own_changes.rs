@@ -3,9 +3,8 @@
 
 use bftfs_fs::{Ino, Operation, Outcome, ROOT, RenameMode, Response};
 use bftfs_proto::message::{Message, Reply, Tag};
-
-use super::net::End::{Machine, Mount};
-use super::net::*;
+use bftfs_sim::scripted::End::{Machine, Mount};
+use bftfs_sim::scripted::*;
 
 fn ino(outcome: &Outcome) -> Ino {
     let Ok(Response::Attributes(found)) = outcome else { panic!("{outcome:?}") };

@@ -1,10 +1,10 @@
 //! What a replica reports is ordered, although no other replica waits for it.
 
 use bftfs_proto::message::{Data, Message, Status};
+use bftfs_sim::scripted::End::Machine;
+use bftfs_sim::scripted::*;
 
 use super::admin::{awaited, set};
-use super::net::End::Machine;
-use super::net::*;
 
 /// Without that report no other replica can be changed, so a faulty primary would stay for good.
 #[test]

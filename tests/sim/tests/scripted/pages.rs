@@ -6,10 +6,9 @@ use bftfs_fs::{Operation, ROOT};
 use bftfs_proto::level::LEVEL;
 use bftfs_proto::replica::Loaded;
 use bftfs_proto::{Digest, Tree};
+use bftfs_sim::scripted::*;
 use bftfs_state::Part;
 use bftfs_state_memory::GaveUp;
-
-use super::net::*;
 
 /// An idle cluster after a checkpoint. Replica 1 keeps no page in memory.
 fn with_many_pages(level: u32) -> Net {

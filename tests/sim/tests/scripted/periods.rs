@@ -4,9 +4,9 @@ use bftfs_fs::history::{HistoryChange, MARGIN_SECS, history};
 use bftfs_fs::{Errno, Ino, Operation};
 use bftfs_proto::config::TIME_LAG_NANOS;
 use bftfs_proto::types::Wall;
+use bftfs_sim::scripted::*;
 
 use super::liar::Liar;
-use super::net::*;
 
 const PERIOD_SECS: u64 = 10 * 60;
 const DAY: u64 = 86_400 * SECOND;

@@ -3,10 +3,10 @@
 use bftfs_fs::{Errno, Operation, ROOT};
 use bftfs_proto::message::{Body, Data, Message, Request, Status};
 use bftfs_proto::types::{Seq, View};
+use bftfs_sim::scripted::End::{Machine, Mount};
+use bftfs_sim::scripted::*;
 
 use super::liar::Liar;
-use super::net::End::{Machine, Mount};
-use super::net::*;
 
 const BACKUPS: [usize; 3] = [1, 2, 3];
 

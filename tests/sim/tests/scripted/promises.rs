@@ -4,9 +4,8 @@ use bftfs_fs::{Operation, ROOT, RegisteredClient, Response, Rule, Touch};
 use bftfs_proto::config::READ_OBJECTS_MAX;
 use bftfs_proto::message::Message;
 use bftfs_proto::types::{ClientId, Object};
-
-use super::net::End::{Machine, Mount};
-use super::net::*;
+use bftfs_sim::scripted::End::{Machine, Mount};
+use bftfs_sim::scripted::*;
 
 fn list(plus: bool) -> Operation {
     Operation::Readdir { ino: ROOT, cookie: 0, bytes_max: 4096, plus, touch: Touch::Never }

@@ -3,10 +3,10 @@
 use bftfs_fs::{Errno, Operation, ROOT, Response};
 use bftfs_proto::message::{Message, Phase, Tag};
 use bftfs_proto::types::{ClientId, View};
+use bftfs_sim::scripted::End::{Machine, Mount};
+use bftfs_sim::scripted::*;
 
 use super::liar::Liar;
-use super::net::End::{Machine, Mount};
-use super::net::*;
 
 /// Two replicas accept a log on the fast path, and answer a read. The next view first revokes the
 /// holder, so the log is never executed. With `late`, its entry gets the time of its batch.

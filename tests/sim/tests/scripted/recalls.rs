@@ -2,9 +2,8 @@
 
 use bftfs_fs::{Errno, ROOT, Response};
 use bftfs_proto::message::Message;
-
-use super::net::End::Mount;
-use super::net::*;
+use bftfs_sim::scripted::End::Mount;
+use bftfs_sim::scripted::*;
 
 /// It has its promises before it makes anybody wait, and takes 400 ms for each recall.
 #[test]

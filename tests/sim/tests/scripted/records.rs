@@ -2,9 +2,8 @@
 
 use bftfs_fs::{Ino, Operation};
 use bftfs_proto::message::{Message, Phase, Tag};
+use bftfs_sim::scripted::*;
 use bytes::Bytes;
-
-use super::net::*;
 
 #[test]
 fn records_depend_on_an_undecided_log() {

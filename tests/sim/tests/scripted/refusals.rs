@@ -5,11 +5,11 @@ use bftfs_proto::config::{CLIENT_PENDING_BYTES_MAX, REQUEST_HEADER_BYTES_MAX};
 use bftfs_proto::engine::Input;
 use bftfs_proto::message::{Body, Data, Message, Request, Tag};
 use bftfs_proto::types::{ClientId, ReplicaId, SessionId, SlotIndex};
+use bftfs_sim::scripted::End::{Machine, Mount};
+use bftfs_sim::scripted::*;
 use bytes::Bytes;
 
 use super::liar::Liar;
-use super::net::End::{Machine, Mount};
-use super::net::*;
 
 const BACKUPS: [usize; 3] = [1, 2, 3];
 const MIB: usize = 1 << 20;

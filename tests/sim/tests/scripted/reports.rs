@@ -7,9 +7,9 @@ use bftfs_proto::engine::Input;
 use bftfs_proto::evidence::Evidence;
 use bftfs_proto::message::{Data, Message, Request};
 use bftfs_proto::types::ReplicaId;
+use bftfs_sim::scripted::*;
 
 use super::liar::Liar;
-use super::net::*;
 
 /// What replica 1 asks for next. It forwards that to the primary.
 fn next_request(net: &mut Net, disk: Option<DiskUse>) -> Request {

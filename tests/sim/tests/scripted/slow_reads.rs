@@ -4,13 +4,13 @@ use bftfs_fs::{Ino, Operation, Touch};
 use bftfs_proto::client::{ClientInput, How};
 use bftfs_proto::message::Message;
 use bftfs_proto::types::{Mono, ReplicaId};
+use bftfs_sim::scripted::End::{Machine, Mount};
+use bftfs_sim::scripted::*;
 
 use super::cold::create;
 use super::dropped_logs::{assert_in_time, strand};
 use super::hiding::cluster;
 use super::liar::Liar;
-use super::net::End::{Machine, Mount};
-use super::net::*;
 
 const LARGE: u32 = 256 << 10;
 

@@ -4,9 +4,8 @@ use std::collections::VecDeque;
 
 use bftfs_fs::{Operation, ROOT, Response};
 use bftfs_proto::message::{Data, Message};
-
-use super::net::End::Machine;
-use super::net::*;
+use bftfs_sim::scripted::End::Machine;
+use bftfs_sim::scripted::*;
 
 const BLOCKS: u64 = 1500;
 

@@ -9,11 +9,11 @@ use bftfs_proto::config::{
 };
 use bftfs_proto::message::{Body, Data, Message, Request, Status, sign_together};
 use bftfs_proto::types::{ReplicaId, Seq, SessionId, SlotIndex, View};
+use bftfs_sim::scripted::End::Machine;
+use bftfs_sim::scripted::*;
 
 use super::admin::{recovered, set};
 use super::liar::Liar;
-use super::net::End::Machine;
-use super::net::*;
 
 const FAULTY: End = Machine(1);
 const CORRECT: [usize; 3] = [0, 2, 3];

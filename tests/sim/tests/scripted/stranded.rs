@@ -4,10 +4,10 @@ use bftfs_fs::ROOT;
 use bftfs_proto::engine::{Record, Recovery};
 use bftfs_proto::message::{Data, Message};
 use bftfs_proto::types::Seq;
+use bftfs_sim::scripted::End::Machine;
+use bftfs_sim::scripted::*;
 
 use super::liar::Liar;
-use super::net::End::Machine;
-use super::net::*;
 
 /// Replica 2 misses the last two batches before checkpoint 128, and replica 0 the signature of the
 /// faulty replica. Replica 3 stores that state, crashes, and perhaps finds it `damaged`. The faulty

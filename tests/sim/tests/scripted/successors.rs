@@ -4,11 +4,11 @@ use bftfs_fs::{Call, Credentials, Errno, Operation, ROOT, Response};
 use bftfs_proto::config::{CLIENT_SESSIONS_MAX, LEASE_NANOS};
 use bftfs_proto::message::{Body, Data, Message};
 use bftfs_proto::types::{ReplicaId, Seq, SessionId, SlotIndex, View};
+use bftfs_sim::scripted::End::{Machine, Mount};
+use bftfs_sim::scripted::*;
 
 use super::admin::{awaited, recovered, set};
 use super::liar::Liar;
-use super::net::End::{Machine, Mount};
-use super::net::*;
 
 #[test]
 fn a_wrong_former_key_of_a_founder_does_not_stop_the_cluster() {

@@ -5,10 +5,10 @@ use bftfs_fs::{Errno, ROOT};
 use bftfs_proto::config::UNDECIDED_BATCHES_MAX;
 use bftfs_proto::message::{Batch, Body, Data, Decided, Lease, Message, Request};
 use bftfs_proto::types::{ClientId, ReplicaId, Seq, SlotIndex};
+use bftfs_sim::scripted::End::{Machine, Mount};
+use bftfs_sim::scripted::*;
 
 use super::liar::Liar;
-use super::net::End::{Machine, Mount};
-use super::net::*;
 
 /// The faulty replica confirms to replica 3 what replica 1 says was decided, and sends the batch.
 fn confirm(net: &mut Net, liar: &Liar, seq: Seq, batch: &Batch) {

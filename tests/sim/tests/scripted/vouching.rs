@@ -7,11 +7,11 @@ use bftfs_fs::{Errno, FileType, Ino, Operation, ROOT, Response};
 use bftfs_proto::engine::Input;
 use bftfs_proto::message::{Body, Decided, Message, PrePrepare, Request, Vote};
 use bftfs_proto::types::{ClientId, ReplicaId, Seq, SlotIndex, View};
+use bftfs_sim::scripted::End::{Machine, Mount};
+use bftfs_sim::scripted::*;
 use bytes::Bytes;
 
 use super::liar::Liar;
-use super::net::End::{Machine, Mount};
-use super::net::*;
 
 const FAULTY: End = Machine(1);
 

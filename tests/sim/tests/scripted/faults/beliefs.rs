@@ -4,12 +4,12 @@ use bftfs_fs::{Errno, Operation, ROOT};
 use bftfs_proto::message::{Basis, Message, Phase, Reply};
 use bftfs_proto::replica::Fault;
 use bftfs_proto::types::View;
+use bftfs_sim::scripted::End::{Machine, Mount};
+use bftfs_sim::scripted::*;
 
 use super::put_back;
 use super::undo::begin_without_it;
 use crate::liar::Liar;
-use crate::net::End::{Machine, Mount};
-use crate::net::*;
 
 /// Its answer does not depend on the time of its batch.
 pub(super) fn rmdir(name: &'static str) -> Operation {

@@ -4,10 +4,10 @@ use bftfs_fs::{Operation, Outcome, ROOT, decode_outcome};
 use bftfs_proto::config::{CHECKPOINT_INTERVAL_SEQS, LEASE_NANOS};
 use bftfs_proto::message::Message;
 use bftfs_proto::replica::Fault;
+use bftfs_sim::scripted::End::{Machine, Mount};
+use bftfs_sim::scripted::*;
 
 use super::put_back;
-use crate::net::End::{Machine, Mount};
-use crate::net::*;
 
 /// The mount that caches, and two that do not.
 const CACHE: usize = 0;

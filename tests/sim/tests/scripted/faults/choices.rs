@@ -6,11 +6,11 @@ use bftfs_proto::engine::Input;
 use bftfs_proto::message::{Batch, Message, NewView, PrePrepare, Vote};
 use bftfs_proto::replica::Fault;
 use bftfs_proto::types::{Seq, View};
+use bftfs_sim::scripted::End::Machine;
+use bftfs_sim::scripted::*;
 
 use super::put_back;
 use crate::liar::{Liar, view_change};
-use crate::net::End::Machine;
-use crate::net::*;
 
 /// Only replica 2 prepares a request, and is cut off. View 1 begins without it, and its primary
 /// proposes another batch for that number. Perhaps that `is_lost`.

@@ -9,12 +9,12 @@ use bftfs_proto::replica::Fault;
 use bftfs_proto::types::{Seq, View};
 use bftfs_sim::disk::{Defect, ModelDisk};
 use bftfs_sim::faults::Sabotage;
+use bftfs_sim::scripted::End::Machine;
+use bftfs_sim::scripted::*;
 use fastrand::Rng;
 
 use super::put_back;
 use crate::liar::Liar;
-use crate::net::End::Machine;
-use crate::net::*;
 
 /// The batches that a machine has proposed or accepted for a number of view 0.
 fn batches_of(net: &Net, machine: usize, seq: Seq) -> usize {

@@ -6,13 +6,13 @@ use bftfs_proto::config::EPOCH_VIEWS;
 use bftfs_proto::message::{Message, Phase, Vote};
 use bftfs_proto::replica::Fault;
 use bftfs_proto::types::{Seq, View};
+use bftfs_sim::scripted::End::{Machine, Mount};
+use bftfs_sim::scripted::*;
 
 use super::put_back;
 use super::undo::begin_without_it;
 use crate::admin::set;
 use crate::liar::Liar;
-use crate::net::End::{Machine, Mount};
-use crate::net::*;
 
 /// The key of replica 3 is stolen. Before it is replaced, the thief votes on the first batch of the
 /// next epoch, in a late view. After that, replica 2 is down.

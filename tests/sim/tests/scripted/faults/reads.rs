@@ -5,12 +5,12 @@ use bftfs_proto::config::{CHECKPOINT_INTERVAL_SEQS, FAST_AFTER_BATCHES, LEASE_NA
 use bftfs_proto::message::{Message, Phase, PrePrepare};
 use bftfs_proto::replica::Fault;
 use bftfs_proto::types::View;
+use bftfs_sim::scripted::End::{Machine, Mount};
+use bftfs_sim::scripted::*;
 
 use super::beliefs::rmdir;
 use super::put_back;
 use crate::liar::Liar;
-use crate::net::End::{Machine, Mount};
-use crate::net::*;
 
 /// A change completes on the fast path, and the backups restart before they have prepared it. They
 /// hear a read after the COMMITs for all earlier batches, and before any PREPARE.

@@ -6,11 +6,11 @@ use bftfs_proto::message::{Body, Message, Request};
 use bftfs_proto::replica::Fault;
 use bftfs_proto::types::{ClientId, ReplicaId, Seq, SlotIndex, View};
 use bftfs_sim::invariants::RunHistory;
+use bftfs_sim::scripted::End::{Machine, Mount};
+use bftfs_sim::scripted::*;
 
 use super::put_back;
 use crate::liar::Liar;
-use crate::net::End::{Machine, Mount};
-use crate::net::*;
 
 /// A request of a mount of client 1, without a signature. Number 1 is the next of its slot.
 fn unsigned(net: &Net, mount: usize, number: u64) -> Request {

@@ -5,12 +5,12 @@ use bftfs_fs::ROOT;
 use bftfs_proto::message::Message;
 use bftfs_proto::replica::Fault;
 use bftfs_proto::types::Seq;
+use bftfs_sim::scripted::End::Machine;
+use bftfs_sim::scripted::*;
 use bftfs_state_memory::Memory;
 
 use super::put_back;
 use crate::admin::set;
-use crate::net::End::Machine;
-use crate::net::*;
 
 /// The checkpoint with which a change in one of the first batches takes effect.
 const END: Seq = Seq(384);

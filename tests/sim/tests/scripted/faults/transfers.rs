@@ -3,13 +3,13 @@
 use bftfs_fs::ROOT;
 use bftfs_proto::message::{Data, Message};
 use bftfs_proto::replica::Fault;
+use bftfs_sim::scripted::End::Machine;
+use bftfs_sim::scripted::*;
 use bftfs_state::Source as _;
 
 use super::put_back;
 use crate::catch_up::{begin_transfer, fall_behind};
 use crate::liar::Liar;
-use crate::net::End::Machine;
-use crate::net::*;
 
 /// The primary misleads replica 3, and does not answer.
 #[test]

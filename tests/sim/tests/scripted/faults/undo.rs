@@ -5,11 +5,11 @@ use bftfs_proto::config::CHECKPOINT_INTERVAL_SEQS;
 use bftfs_proto::message::{Data, Message};
 use bftfs_proto::replica::Fault;
 use bftfs_proto::types::{ClientId, View};
+use bftfs_sim::scripted::End::Machine;
+use bftfs_sim::scripted::*;
 
 use super::put_back;
 use crate::liar::Liar;
-use crate::net::End::Machine;
-use crate::net::*;
 
 /// The faulty primary shows a request to replicas 1 and 2, for number `seq`. Their votes are lost.
 /// Returns its ticket.

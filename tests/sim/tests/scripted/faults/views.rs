@@ -6,11 +6,11 @@ use bftfs_proto::engine::Input;
 use bftfs_proto::message::Message;
 use bftfs_proto::replica::Fault;
 use bftfs_proto::types::{Seq, View};
+use bftfs_sim::scripted::End::Machine;
+use bftfs_sim::scripted::*;
 
 use super::put_back;
 use crate::liar::Liar;
-use crate::net::End::Machine;
-use crate::net::*;
 
 /// Replica 0 stops, and the others leave its view.
 fn replace_primary(net: &mut Net) {

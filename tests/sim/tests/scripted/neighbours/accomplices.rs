@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use bftfs_fs::{Operation, ROOT};
 use bftfs_proto::message::{Data, Message};
 use bftfs_proto::types::ClientId;
+use bftfs_sim::scripted::End::Machine;
+use bftfs_sim::scripted::*;
 
 use super::offers::offers;
 use super::rogue::*;
 use super::scene::*;
 use super::sites::Sites;
-use crate::net::End::Machine;
-use crate::net::*;
 
 const MIB: usize = 1 << 20;
 

@@ -7,12 +7,12 @@ use bftfs_proto::client::{ClientInput, Failure, How};
 use bftfs_proto::engine::Input;
 use bftfs_proto::message::Message;
 use bftfs_proto::types::Mono;
+use bftfs_sim::scripted::End::Mount;
+use bftfs_sim::scripted::*;
 use bftfs_state::{Block, Source};
 use fastrand::Rng;
 
 use super::scene::write;
-use crate::net::End::Mount;
-use crate::net::*;
 
 const FIRST_BYTES: usize = 4000;
 const WRITER: usize = 0;

@@ -6,12 +6,12 @@ use bftfs_fs::history::HistoryQuestion;
 use bftfs_fs::{Operation, ROOT, Response};
 use bftfs_proto::message::{Fetch, Lease, Message, OfferedRequest, Read};
 use bftfs_proto::types::{ClientId, ReplicaId};
+use bftfs_sim::scripted::End::{Machine, Mount};
+use bftfs_sim::scripted::*;
 
 use super::rogue::*;
 use super::scene::*;
 use super::sites::Sites;
-use crate::net::End::{Machine, Mount};
-use crate::net::*;
 
 const MIB: usize = 1 << 20;
 const SMALL: usize = 15 << 10;

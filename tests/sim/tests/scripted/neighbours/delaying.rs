@@ -3,13 +3,13 @@
 use bftfs_fs::Operation;
 use bftfs_proto::config::BULK_BYTES;
 use bftfs_proto::message::{Data, Message, Request};
+use bftfs_sim::scripted::End::Machine;
+use bftfs_sim::scripted::*;
 
 use super::offers::offers;
 use super::rogue::*;
 use super::scene::*;
 use super::sites::Sites;
-use crate::net::End::Machine;
-use crate::net::*;
 
 /// The mount of an administrator.
 const ADMIN: usize = 1;

@@ -1,10 +1,10 @@
 //! All clients and replicas are correct. The logger is at the site of replica 2.
 
 use bftfs_fs::{ROOT, Response};
+use bftfs_sim::scripted::*;
 
 use super::scene::*;
 use super::sites::{AWAY, Sites};
-use crate::net::*;
 
 /// At each of these sites, a program writes a large file in a new directory.
 fn copies(sites: Sites, homes: &[usize], seconds: u64) {

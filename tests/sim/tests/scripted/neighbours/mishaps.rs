@@ -5,14 +5,14 @@ use bftfs_proto::Digest;
 use bftfs_proto::engine::Input;
 use bftfs_proto::message::Message;
 use bftfs_proto::types::{ClientId, ReplicaId};
+use bftfs_sim::scripted::End::{Machine, Mount};
+use bftfs_sim::scripted::*;
 
 use super::rogue::REVOKE;
 use super::scene::*;
 use super::sites::{AWAY, Sites};
 use crate::admin::set;
 use crate::cold::with_cold_file;
-use crate::net::End::{Machine, Mount};
-use crate::net::*;
 
 const LARGE: usize = 64 << 10;
 

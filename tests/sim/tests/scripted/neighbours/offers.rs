@@ -7,12 +7,12 @@ use bftfs_proto::config::CLIENT_PENDING_REQUESTS_MAX;
 use bftfs_proto::engine::Input;
 use bftfs_proto::message::{Data, Message, OfferedRequest, Request};
 use bftfs_proto::types::{ClientId, ReplicaId};
+use bftfs_sim::scripted::End::{Machine, Mount};
+use bftfs_sim::scripted::*;
 
 use super::rogue::{ALL, Rogue};
 use super::scene::*;
 use crate::admin::set;
-use crate::net::End::{Machine, Mount};
-use crate::net::*;
 
 const LARGE: usize = 64 << 10;
 

@@ -5,14 +5,14 @@ use bftfs_proto::config::PIPELINE_BATCHES;
 use bftfs_proto::engine::Input;
 use bftfs_proto::message::{Body, Data, Message, Request};
 use bftfs_proto::types::{ClientId, ReplicaId, View};
+use bftfs_sim::scripted::End::{Machine, Mount};
+use bftfs_sim::scripted::*;
 use bytes::Bytes;
 
 use super::rogue::{ALL, REVOKE, Rogue, is_revoked, primary};
 use super::scene::{LOGGER, Scene, USER};
 use super::sites::Sites;
 use crate::liar::Liar;
-use crate::net::End::{Machine, Mount};
-use crate::net::*;
 
 const ADMIN: usize = 0;
 const BACKUPS: &[usize] = &[1, 2, 3];

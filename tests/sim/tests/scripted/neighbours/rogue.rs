@@ -5,11 +5,11 @@ use std::cell::RefCell;
 use bftfs_fs::{Operation, RegisteredClient, Rule, registry};
 use bftfs_proto::message::{Body, Complaint, Message, OfferedRequest, Request, Tag};
 use bftfs_proto::types::{ClientId, ReplicaId, SessionId, SlotIndex};
+use bftfs_sim::scripted::End::{Machine, Mount};
+use bftfs_sim::scripted::*;
 use bytes::Bytes;
 
 use super::scene::*;
-use crate::net::End::{Machine, Mount};
-use crate::net::*;
 
 pub(super) const ALL: [usize; 4] = [0, 1, 2, 3];
 pub(super) const REVOKE: Operation = Operation::RevokeClient { client: ClientId(USER) };

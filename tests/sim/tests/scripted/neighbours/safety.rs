@@ -9,13 +9,13 @@ use bftfs_proto::Tree;
 use bftfs_proto::message::{Data, Message};
 use bftfs_proto::service::{Context, Service};
 use bftfs_proto::types::{ClientId, Seq, SessionId, Wall};
+use bftfs_sim::scripted::End::{Machine, Mount};
+use bftfs_sim::scripted::*;
 use bftfs_state::value_digest;
 use bftfs_state_memory::Memory;
 use fastrand::Rng;
 
 use super::scene::write;
-use crate::net::End::{Machine, Mount};
-use crate::net::*;
 
 fn random(dice: &mut Rng) -> Operation {
     let mut place = || {

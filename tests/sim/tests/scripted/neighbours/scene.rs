@@ -6,10 +6,10 @@ use bftfs_fs::{Ino, Operation, ROOT, RegisteredClient, Rule};
 use bftfs_proto::engine::Input;
 use bftfs_proto::message::Message;
 use bftfs_proto::types::{ClientId, ReplicaId};
+use bftfs_sim::scripted::End::Machine;
+use bftfs_sim::scripted::*;
 
 use super::sites::Sites;
-use crate::net::End::Machine;
-use crate::net::*;
 
 /// The mount of the logger.
 pub(crate) const LOGGER: usize = 0;

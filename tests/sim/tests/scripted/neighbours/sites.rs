@@ -7,10 +7,9 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bftfs_proto::config::BULK_BYTES;
 use bftfs_proto::message::{Data, Message};
+use bftfs_sim::scripted::End::{Machine, Mount};
+use bftfs_sim::scripted::*;
 use fastrand::Rng;
-
-use crate::net::End::{Machine, Mount};
-use crate::net::*;
 
 /// The site without a replica.
 pub(crate) const AWAY: usize = 4;

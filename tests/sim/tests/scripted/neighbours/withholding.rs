@@ -5,11 +5,11 @@ use bftfs_proto::config::CLIENT_SESSIONS_MAX;
 use bftfs_proto::message::{Lease, Message, Read};
 use bftfs_proto::replica::Fault;
 use bftfs_proto::types::ReplicaId;
+use bftfs_sim::scripted::End::Mount;
+use bftfs_sim::scripted::*;
 
 use super::rogue::*;
 use super::scene::*;
-use crate::net::End::Mount;
-use crate::net::*;
 
 /// Without the replies of these, nobody has a quorum.
 const HELD: [usize; 2] = [2, 3];

@@ -1,47 +1,50 @@
 //! Mounts with a file client and the default options, and the calls of their programs.
 
 use bftfs_fs::behind::BehindSettings;
-use bftfs_fs::client::{FileCall, FileClient, OpenId, ReadPolicy};
+use bftfs_fs::client::{FileCall, OpenId};
 use bftfs_fs::{Call, Credentials, Ino, Lock, LockClass, LockKind, Operation, Outcome, Response};
+use bytes::Bytes;
 
-use super::{Net, SECOND, key};
+use super::{MILLI, Net, SECOND, key};
 
 /// An open file.
-#[derive(Clone, Copy)]
-pub(crate) struct File {
+#[derive(Clone, Copy, Debug)]
+pub struct File {
     mount: usize,
     open: OpenId,
-    pub(crate) ino: Ino,
+    /// Its inode.
+    pub ino: Ino,
 }
 
-fn as_root(operation: Operation) -> Call {
+/// The call of a program that runs as root.
+pub fn as_root(operation: Operation) -> Call {
     Call { credentials: Credentials::default(), operation }
+}
+
+/// That call as a request has it.
+pub fn encode(operation: Operation) -> Bytes {
+    as_root(operation).encode()
+}
+
+/// Makes a directory with mode 755.
+pub fn mkdir(parent: Ino, name: &str) -> Operation {
+    Operation::Mkdir { parent, name: Bytes::copy_from_slice(name.as_bytes()), mode: 0o755 }
+}
+
+/// Looks for a name.
+pub fn lookup(parent: Ino, name: &str) -> Operation {
+    Operation::Lookup { parent, name: Bytes::copy_from_slice(name.as_bytes()) }
 }
 
 impl Net {
     /// Starts a mount that caches, writes behind, and renews its session every 30 s.
-    pub(crate) fn default_mount(&mut self, client: u32) -> usize {
+    pub fn default_mount(&mut self, client: u32) -> usize {
         let (commit_nanos, patience_nanos, bytes_max) = (SECOND, 30 * SECOND, 1 << 24);
         let settings = BehindSettings { delegates: true, commit_nanos, patience_nanos, bytes_max };
-        let at = self.add_user(client, key(100 + client), true, Some(FileClient::new(settings)));
+        let at = self.add_user(client, key(100 + client), true, Some(settings));
+        self.run(50 * MILLI);
         self.perform(at, FileCall::Renew { interval_nanos: 30 * SECOND }).unwrap();
         at
-    }
-
-    pub(super) fn wake_files(&mut self, at: usize) {
-        let now = self.now();
-        self.users[at].host.wake_files(now);
-        self.drain(at);
-    }
-
-    fn begin(&mut self, mount: usize, call: FileCall) -> u64 {
-        self.counter += 1;
-        let (now, ticket, mut policy) = (self.now(), self.counter, ReadPolicy::default());
-        policy.caches = true;
-        let host = &mut self.users[mount].host;
-        host.with_files(now, |files, cache| files.start(now, ticket, (call, policy), cache));
-        self.drain(mount);
-        ticket
     }
 
     #[track_caller]
@@ -51,19 +54,19 @@ impl Net {
     }
 
     /// Like [`Self::submit`], through the file client.
-    pub(crate) fn begin_plain(&mut self, mount: usize, operation: Operation) -> u64 {
+    pub fn begin_plain(&mut self, mount: usize, operation: Operation) -> u64 {
         self.begin(mount, FileCall::Plain(as_root(operation)))
     }
 
     /// Like [`Self::call`], through the file client.
     #[track_caller]
-    pub(crate) fn plain(&mut self, mount: usize, operation: Operation) -> Outcome {
+    pub fn plain(&mut self, mount: usize, operation: Operation) -> Outcome {
         self.perform(mount, FileCall::Plain(as_root(operation)))
     }
 
     /// Opens a file, which is made if necessary.
     #[track_caller]
-    pub(crate) fn open(&mut self, mount: usize, parent: Ino, name: &'static str) -> File {
+    pub fn open(&mut self, mount: usize, parent: Ino, name: &'static str) -> File {
         let (name, exclusive, truncate) = (name.into(), false, false);
         let create = Operation::Create { parent, name, mode: 0o644, exclusive, mask: 6, truncate };
         let (open, call) = (OpenId(self.counter), as_root(create));
@@ -73,20 +76,22 @@ impl Net {
         }
     }
 
+    /// write(2) with O_APPEND.
     #[track_caller]
-    pub(crate) fn append(&mut self, File { mount, open, ino }: File, text: &'static str) {
+    pub fn append(&mut self, File { mount, open, ino }: File, text: &'static str) {
         let parts = vec![Operation::Write { ino, offset: 0, append: true, data: text.into() }];
         self.perform(mount, FileCall::Change { open, parts, synced: false }).unwrap();
     }
 
+    /// fsync(2).
     #[track_caller]
-    pub(crate) fn fsync(&mut self, file: File) -> Outcome {
+    pub fn fsync(&mut self, file: File) -> Outcome {
         self.perform(file.mount, FileCall::Sync(file.open))
     }
 
     /// F_SETLK of the first byte.
     #[track_caller]
-    pub(crate) fn lock(&mut self, File { mount, open, .. }: File, kind: LockKind) -> Outcome {
+    pub fn lock(&mut self, File { mount, open, .. }: File, kind: LockKind) -> Outcome {
         let lock = Lock { start: 0, end: 0, kind, owner: 1, pid: 1 };
         self.perform(mount, FileCall::Lock { open, lock, class: LockClass::Fcntl, wait: false })
     }
