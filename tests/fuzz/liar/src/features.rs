@@ -9,7 +9,7 @@ use bftfs_fs::ROOT;
 use bftfs_proto::replica::ReplicaStatus;
 use bftfs_proto::types::Principal;
 
-use crate::net::Net;
+use crate::run::Run;
 
 fn number(state: impl Hash) -> u16 {
     let mut hasher = DefaultHasher::new();
@@ -18,18 +18,18 @@ fn number(state: impl Hash) -> u16 {
     u16::from_le_bytes([low, high])
 }
 
-impl Net<'_> {
+impl Run<'_> {
     pub(crate) fn note_features(&mut self, features: &mut Vec<u16>) {
         let next = self.judge.names.next(ROOT);
         let cached = [0, 1, 2].map(|at| self.has_cached(at, next));
-        let running = self.correct().filter(|at| self.machines[*at].runs);
-        let running: Vec<_> = running.map(|at| &self.machines[at]).collect();
+        let running = self.correct().filter(|at| self.net.hosts[*at].runs);
+        let running: Vec<_> = running.map(|at| &self.net.hosts[at]).collect();
         let all: Vec<ReplicaStatus> = running.iter().map(|of| of.replica.status()).collect();
         let count = |is: fn(&ReplicaStatus) -> bool| all.iter().filter(|of| is(of)).count().min(3);
         let (view, executed) = (self.highest(|of| of.replica.view()), self.reached());
         let stable = self.highest(|of| of.replica.stable());
         let generation = self.highest(|of| of.known.members.generation);
-        let liar = &self.machines[self.cast.liar];
+        let liar = &self.net.hosts[self.cast.liar];
         let leads = self.liar_leads();
 
         // Each replica beside the others.
@@ -52,17 +52,18 @@ impl Net<'_> {
             let waiting = running.iter().filter(|of| of.replica.sizes().pending > 0).count();
             let blocked = running.iter().filter(|of| of.replica.sizes().blocked > 0).count();
             let state = (waiting, blocked, undecided.count(), count(|of| of.suspects));
-            features.push(number((2, leads, self.links.has_faults(), state)));
+            features.push(number((2, leads, self.has_faults(), state)));
         }
         // On whose promises each mount relies.
-        for (mount, _) in self.mounts.iter().zip(cached).filter(|(_, cached)| *cached) {
-            let (session, now) = (mount.host.client.session().unwrap_or_default(), self.now().mono);
+        for (mount, _) in self.net.users.iter().zip(cached).filter(|(_, cached)| *cached) {
+            let (session, now) =
+                (mount.host.client.session().unwrap_or_default(), self.net.now().mono);
             let leases = running.iter().filter(|of| of.replica.has_lease(session, now)).count();
             let lags = mount.known.members.generation < generation;
             let promises = (leases, count(|of| of.promises.promises > 0));
             let change = self.change.filter(|_| lags).map(|change| change.kind as u8);
             let name = Principal::Client(mount.id);
-            let is_cut = self.links.rules.iter().filter(|of| self.name(of.end) == name);
+            let is_cut = self.rules.iter().filter(|of| self.net.name(of.end) == name);
             features.push(number((3, promises, change, is_cut.count().min(2))));
         }
     }

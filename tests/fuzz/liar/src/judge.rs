@@ -15,7 +15,7 @@ use bftfs_proto::types::{ClientId, Principal, ReplicaId, Seq, View};
 use bytes::Bytes;
 
 use crate::liar::heard::Heard;
-use crate::net::ACCOMPLICE;
+use crate::run::ACCOMPLICE;
 
 use names::Names;
 

@@ -12,10 +12,10 @@ use bftfs_proto::config::{EPOCH_VIEWS, PIPELINE_BATCHES};
 use bftfs_proto::engine::{Input, Record, To};
 use bftfs_proto::message::{Data, Message, Promise, Reply, Status};
 use bftfs_proto::types::{Principal, Seq, View};
+use bftfs_sim::scripted::{End, Event, HOP, Host, framed};
 
-use crate::net::links::{End, Ends, Rule, framed};
-use crate::net::machines::Machine;
-use crate::net::{HOP, Net, trace};
+use crate::rules::{Ends, Rule, bit};
+use crate::run::{Run, trace};
 use crate::script::Dice;
 
 use heard::Heard;
@@ -55,10 +55,10 @@ impl Liar {
     }
 }
 
-impl Net<'_> {
+impl Run<'_> {
     /// The liar's machine.
-    fn own(&self) -> &Machine {
-        &self.machines[self.cast.liar]
+    fn own(&self) -> &Host {
+        &self.net.hosts[self.cast.liar]
     }
 
     /// Whether it is the primary of the latest view.
@@ -105,17 +105,18 @@ impl Net<'_> {
 
     /// A program has sent a message. The liar hears it, whatever becomes of it.
     pub(crate) fn overhear(&mut self, from: End, to: To, message: &Message) {
-        self.liar.heard.note(&self.cluster.id, message);
+        self.liar.heard.note(&self.net.cluster.id, message);
         let (is_own, soon) = (from == End::Machine(self.cast.liar), Some(HOP / 2));
         match (message, to) {
             (Message::Reply(reply), To::One(client)) if !is_own && self.liar.has(Echoes) => {
-                let mount = self.ends().find(|end| self.name(*end) == client).map_or(0, End::bit);
+                let mount =
+                    self.net.ends().find(|end| self.net.name(*end) == client).map_or(0, bit);
                 let reply = Reply { promise: Promise::default(), ..reply.clone() };
                 self.say(mount, &Message::Reply(reply), soon);
             }
             (Message::Prepare(votes), _) if !is_own && self.liar.has(Agrees) => {
-                self.say(from.bit(), message, soon);
-                self.say(from.bit(), &Message::Commit(votes.clone()), soon);
+                self.say(bit(from), message, soon);
+                self.say(bit(from), &Message::Commit(votes.clone()), soon);
             }
             (Message::Status(status), _) if is_own && self.liar.has(Suspects) => {
                 let status = Status { suspects: true, ..status.clone() };
@@ -144,10 +145,23 @@ impl Net<'_> {
         }
     }
 
+    /// It sends a message beside its program, whatever the rules are. That arrives `later`, or
+    /// before anything else happens.
+    fn say(&mut self, receivers: Ends, message: &Message, later: Option<u64>) {
+        let from = End::Machine(self.cast.liar);
+        let receivers = self.net.ends().filter(|to| receivers & bit(*to) != 0 && *to != from);
+        for flight in self.net.flights(from, receivers, message).into_iter().flatten() {
+            match later {
+                Some(nanos) => self.net.launch(nanos, flight),
+                None => self.handle(Event::Arrival(Box::new(flight))),
+            }
+        }
+    }
+
     /// Gives machines a message of a client.
     fn feed(&mut self, client: Principal, message: &Message, machines: Ends) {
         trace!(self, "    {client:?} -> machines {machines:b}: {message:?}");
-        for at in (0..self.machines.len()).filter(|at| machines >> at & 1 == 1) {
+        for at in (0..self.net.hosts.len()).filter(|at| machines >> at & 1 == 1) {
             framed(client, message)
                 .into_iter()
                 .for_each(|it| self.step(at, Input::Message(client, it)));
@@ -170,9 +184,10 @@ impl Net<'_> {
 
     /// Mostly the `usual` number or the next one of a machine, else an edge of what that accepts.
     fn some_seq(&self, dice: &mut Dice<'_>, usual: Seq, at: usize) -> Seq {
-        let (replica, Seq(usual)) = (&self.machines[at].replica, usual);
+        let (replica, Seq(usual)) = (&self.net.hosts[at].replica, usual);
         let (Seq(reached), Seq(low)) = (replica.reached(), replica.stable());
-        let (high, interval) = (low + self.cluster.window, self.cluster.checkpoint_interval);
+        let (high, interval) =
+            (low + self.net.cluster.window, self.net.cluster.checkpoint_interval);
         let plain = dice.pick(&[usual, usual, reached + 1]);
         let (above, below) = (usual.saturating_add(1), usual.saturating_sub(1));
         let (far, next) =

@@ -8,7 +8,8 @@
 //! | module | job |
 //! |---|---|
 //! | `script`, [`breed`] | the format of an input; new inputs from a seed or from others |
-//! | `net` | machines, mounts and links |
+//! | `run` | the [cluster](bftfs_sim::scripted) of a run, and who watches it |
+//! | `rules`, `calls` | what links do wrong; what programs ask of mounts |
 //! | `moves`, `liar` | what a step does |
 //! | `judge`, `healing` | safety, checked all the time; liveness, checked at the end |
 //! | `features` | the states that a run reached, by which a search is steered |
@@ -16,19 +17,21 @@
 #![forbid(unsafe_code)]
 
 pub mod breed;
+mod calls;
 mod features;
 mod healing;
 mod judge;
 mod liar;
 mod moves;
-mod net;
+mod rules;
+mod run;
 mod script;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bftfs_proto::replica::Fault;
 
-use net::Net;
+use run::Run;
 use script::{Dice, STEP_BYTES};
 
 pub use script::INPUT_BYTES_MAX;
@@ -65,15 +68,15 @@ pub fn run(input: &[u8], options: &Options) -> Verdict {
 
 fn play(input: &[u8], options: &Options) -> Verdict {
     let mut steps = input[..input.len().min(INPUT_BYTES_MAX)].chunks(STEP_BYTES);
-    let net = &mut Net::new(steps.next().unwrap_or_default(), options);
+    let run = &mut Run::new(steps.next().unwrap_or_default(), options);
     let mut features = Vec::new();
     for step in steps {
-        if net.is_over() {
+        if run.is_over() {
             break;
         }
-        net.take_step(&mut Dice::new(step));
-        net.note_features(&mut features);
+        run.take_step(&mut Dice::new(step));
+        run.note_features(&mut features);
     }
-    net.heal();
-    Verdict { violation: net.judge.violation.take(), features, decided: net.judge.batches() }
+    run.heal();
+    Verdict { violation: run.judge.violation.take(), features, decided: run.judge.batches() }
 }

@@ -6,11 +6,11 @@ use bftfs_fs::policy::SILENCE_NANOS_MAX;
 use bftfs_proto::config::LEASE_NANOS;
 use bftfs_proto::engine::{Input, Record, Recovery};
 use bftfs_proto::types::ReplicaId;
+use bftfs_sim::scripted::{End, Fate, HOP, Host, MILLI, SECOND};
 
 use crate::judge::names::Name;
-use crate::net::links::{End, Ends, Fate, Kind, Rule};
-use crate::net::machines::Machine;
-use crate::net::{HOP, MILLI, NEXT_KEY, Net, SECOND, signer, trace};
+use crate::rules::{Ends, Kind, Rule, bit};
+use crate::run::{NEXT_KEY, Run, has_next_key, signer, trace};
 use crate::script::{Dice, Mode};
 
 /// The mount of the administrator.
@@ -57,9 +57,9 @@ enum Pause {
 }
 
 /// The name of a move, what it does, and whether it can do anything now.
-type Move<'a> = (&'static str, fn(&mut Net<'a>, &mut Dice<'_>), bool);
+type Move<'a> = (&'static str, fn(&mut Run<'a>, &mut Dice<'_>), bool);
 
-impl<'a> Net<'a> {
+impl<'a> Run<'a> {
     pub(crate) fn take_step(&mut self, dice: &mut Dice<'_>) {
         // In place of a move that can do nothing now, another is drawn.
         let (first, moves) = (dice.byte(), self.moves());
@@ -102,7 +102,7 @@ impl<'a> Net<'a> {
             (6, ("work", Self::work, true)),
             (1, ("end of a mount", Self::end_mount, true)),
             (14, ("fault of links", Self::disturb, true)),
-            (7, ("end of a rule", Self::relent, !self.links.rules.is_empty())),
+            (7, ("end of a rule", Self::relent, !self.rules.is_empty())),
             (6, ("crash or restart", Self::crash_or_restart, true)),
             (2, ("stall", Self::stall_store, true)),
             (6, ("rotate", Self::rotate, true)),
@@ -129,51 +129,46 @@ impl<'a> Net<'a> {
         match pause {
             Pause::For(nanos) => self.until(nanos, |_| false),
             Pause::Message(kind) => {
-                let last = |net: &Self| net.links.arrivals[kind as usize];
+                let last = |run: &Self| run.arrivals[kind as usize];
                 let before = last(self);
-                let came = self.until(1100 * MILLI, |net| last(net) != before);
+                let came = self.until(1100 * MILLI, |run| last(run) != before);
                 self.focus = if came { last(self).1 } else { self.focus };
                 came
             }
             Pause::Returned => self.until(SECOND, Self::have_calls_returned),
             Pause::Stable => self.until_more(300 * MILLI, |of| of.replica.stable().0, u64::max),
             Pause::View => {
-                let begun = |of: &Machine| of.replica.view().0 * u64::from(of.replica.is_active());
+                let begun = |of: &Host| of.replica.view().0 * u64::from(of.replica.is_active());
                 self.until_more(1200 * MILLI, begun, u64::wrapping_add)
             }
             Pause::Epoch if is_changing => {
                 self.until_more(SECOND, |of| of.known.members.generation, u64::wrapping_add)
             }
-            Pause::Voting if is_changing => self.until(1500 * MILLI, |net| {
-                net.machines.last().is_some_and(|last| last.known.members.generation > 0)
-                    && net.machines.last().is_some_and(|last| last.replica.is_voting())
+            Pause::Voting if is_changing => self.until(1500 * MILLI, |run| {
+                run.net.hosts.last().is_some_and(|last| last.known.members.generation > 0)
+                    && run.net.hosts.last().is_some_and(|last| last.replica.is_voting())
             }),
             Pause::Quiet | Pause::Epoch | Pause::Voting => {
-                self.until(50 * MILLI, |net| net.links.is_quiet())
+                self.until(50 * MILLI, |run| run.net.is_quiet())
             }
         };
     }
 
     /// Runs until the sum or the maximum of a number of all machines has grown.
-    fn until_more(
-        &mut self,
-        nanos: u64,
-        of: fn(&Machine) -> u64,
-        all: fn(u64, u64) -> u64,
-    ) -> bool {
-        let count = |net: &Self| net.machines.iter().map(of).fold(0, all);
+    fn until_more(&mut self, nanos: u64, of: fn(&Host) -> u64, all: fn(u64, u64) -> u64) -> bool {
+        let count = |run: &Self| run.net.hosts.iter().map(of).fold(0, all);
         let before = count(self);
-        self.until(nanos, |net| count(net) > before)
+        self.until(nanos, |run| count(run) > before)
     }
 
     pub(crate) fn have_calls_returned(&self) -> bool {
-        self.mounts.iter().all(|mount| mount.calls.is_empty())
+        self.calls.is_empty()
     }
 
     /// The place of a correct machine: the same as last time, the one that lags most, or any.
     pub(crate) fn some_machine(&mut self, dice: &mut Dice<'_>) -> usize {
         let (all, drawn): (Vec<usize>, _) = (self.correct().collect(), usize::from(dice.byte()));
-        let laggard = all.iter().min_by_key(|at| self.machines[**at].replica.reached());
+        let laggard = all.iter().min_by_key(|at| self.net.hosts[**at].replica.reached());
         self.focus = match drawn % 8 {
             0..=2 => self.focus,
             3 | 4 => laggard.copied().unwrap_or(self.focus),
@@ -189,28 +184,28 @@ impl<'a> Net<'a> {
 
     fn poll(&mut self) {
         let name = self.judge.names.next(bftfs_fs::ROOT);
-        for at in 0..self.mounts.len() {
+        for at in 0..self.net.users.len() {
             let polls = self.cast.polls && self.cast.mounts[at] != Mode::Strict;
-            if polls && self.mounts[at].calls.is_empty() && !self.has_cached(at, name) {
+            if polls && self.is_idle(at) && !self.has_cached(at, name) {
                 self.call(at, name.lookup());
-                self.until(5 * HOP, |net| net.mounts[at].calls.is_empty());
+                self.until(5 * HOP, |run| run.is_idle(at));
             }
         }
     }
 
     pub(crate) fn mkdir(&mut self, dice: &mut Dice<'_>) {
-        let (at, name) = (dice.below(self.mounts.len()), self.some_name(dice, &[0, 0, 0, 1]));
+        let (at, name) = (dice.below(self.net.users.len()), self.some_name(dice, &[0, 0, 0, 1]));
         self.call(at, name.mkdir());
     }
 
     fn lookup(&mut self, dice: &mut Dice<'_>) {
-        let (at, name) = (dice.below(self.mounts.len()), self.some_name(dice, &[0, 1]));
+        let (at, name) = (dice.below(self.net.users.len()), self.some_name(dice, &[0, 1]));
         self.call(at, name.lookup());
     }
 
     /// One batch after the other, up to about the next checkpoint or the one after it.
     fn work(&mut self, dice: &mut Dice<'_>) {
-        let (interval, reached) = (self.cluster.checkpoint_interval, self.reached());
+        let (interval, reached) = (self.net.cluster.checkpoint_interval, self.reached());
         let next = (reached + 1).next_multiple_of(interval);
         let last = dice.pick(&[next, next, next, next - 1, next - 2, next + 1, next + interval]);
         self.order((last.saturating_sub(reached)).max(1), 30 * MILLI);
@@ -224,7 +219,7 @@ impl<'a> Net<'a> {
     pub(crate) fn order(&mut self, count: u64, nanos: u64) {
         for _ in 0..count {
             self.call(ADMIN, Operation::Null);
-            if !self.until(nanos, |net| net.mounts[ADMIN].calls.is_empty()) {
+            if !self.until(nanos, |run| run.is_idle(ADMIN)) {
                 return;
             }
         }
@@ -232,10 +227,10 @@ impl<'a> Net<'a> {
 
     /// A mount is killed, and its client may be revoked.
     fn end_mount(&mut self, dice: &mut Dice<'_>) {
-        let at = 1 + dice.below(self.mounts.len() - 1);
+        let at = 1 + dice.below(self.net.users.len() - 1);
         self.kill(at);
         if dice.one_in(2) {
-            self.call(ADMIN, Operation::RevokeClient { client: self.mounts[at].id });
+            self.call(ADMIN, Operation::RevokeClient { client: self.net.users[at].id });
         }
     }
 
@@ -259,7 +254,7 @@ impl<'a> Net<'a> {
         let kinds = if matches!(end, End::Mount(_)) { &Kind::ALL[..6] } else { &Kind::ALL[2..] };
         let (one, some) = (dice.pick(kinds).bit(), u16::from_le_bytes([dice.byte(), dice.byte()]));
         let kinds = dice.weighted(&[(5, u16::MAX), (2, one), (1, !one), (2, some)]);
-        let (one, some) = (End::Machine(self.some_machine(dice)).bit(), dice.byte());
+        let (one, some) = (bit(End::Machine(self.some_machine(dice))), dice.byte());
         let peers =
             [(4, Ends::MAX), (3, one), (1, !one), (1, u16::from_le_bytes([some, some >> 5]))];
         let peers = dice.weighted(&peers);
@@ -271,7 +266,7 @@ impl<'a> Net<'a> {
 
     /// All rules of the network end, or any one rule.
     fn relent(&mut self, dice: &mut Dice<'_>) {
-        let (one, mut places) = (dice.below(self.links.rules.len()), 0..);
+        let (one, mut places) = (dice.below(self.rules.len()), 0..);
         if dice.one_in(2) {
             self.lift(|_| places.next() == Some(one));
         } else {
@@ -281,38 +276,50 @@ impl<'a> Net<'a> {
 
     /// Starts a machine that is down. If there is none, one crashes, and mostly starts at once.
     fn crash_or_restart(&mut self, dice: &mut Dice<'_>) {
-        let down = self.correct().find(|at| !self.machines[*at].runs);
+        let down = self.correct().find(|at| !self.net.hosts[*at].runs);
         let at = self.some_machine(dice);
         if down.is_none() && dice.one_in(4) {
-            return self.crash(at);
+            trace!(self, "machine {at} stops");
+            self.net.hosts[at].runs = false;
+            return;
         }
         self.start_again(down.unwrap_or(at));
     }
 
     /// Starts a machine again, with its next key if that is due.
     pub(crate) fn start_again(&mut self, at: usize) {
-        self.restart(at, if self.is_key_due(at) { NEXT_KEY } else { self.machines[at].key });
+        let is_due = self.is_key_due(at);
+        trace!(self, "machine {at} starts again, with its next key: {is_due}");
+        let key = if is_due { signer(NEXT_KEY) } else { &self.net.hosts[at].signer };
+        self.net.restart(at, key.clone());
+        self.net.flush(at);
+        self.read_notes();
     }
 
     /// Whether a machine still has a key that a correct one knows to be replaced by its next.
     pub(crate) fn is_key_due(&self, at: usize) -> bool {
         self.change.is_some_and(|change| (change.kind, change.replica) == (ChangeKind::Key, at))
-            && self.machines[at].key != NEXT_KEY
+            && !has_next_key(&self.net.hosts[at])
             && self.highest(|machine| machine.known.members.generation) > 0
     }
 
     fn stall_store(&mut self, dice: &mut Dice<'_>) {
         let at = self.some_machine(dice);
-        trace!(self, "the store of machine {at} stalls: {}", !self.machines[at].stalls);
-        self.stall(at, !self.machines[at].stalls);
+        trace!(self, "the store of machine {at} stalls: {}", self.net.hosts[at].stores);
+        if self.net.hosts[at].stores {
+            self.net.hosts[at].stores = false;
+        } else {
+            self.net.resume_store(at);
+            self.read_notes();
+        }
     }
 
     /// Operators ask for another primary, or links report that one acknowledges nothing.
     fn rotate(&mut self, dice: &mut Dice<'_>) {
         let (one, is_silent) = (self.some_machine(dice), dice.one_in(6));
         let asked = dice.pick(&[u16::MAX, u16::MAX, !(1 << one), 1 << one]);
-        for at in (0..self.machines.len()).filter(|at| asked >> at & 1 == 1) {
-            let machine = &self.machines[at];
+        for at in (0..self.net.hosts.len()).filter(|at| asked >> at & 1 == 1) {
+            let machine = &self.net.hosts[at];
             let primary = machine.known.primary(machine.replica.view());
             let is_silent = is_silent && primary != machine.id;
             self.step(at, if is_silent { Input::Silent(primary) } else { Input::Rotate });
@@ -336,7 +343,7 @@ impl<'a> Net<'a> {
         ]);
         self.change = Some(Change { kind, replica, is_agreed: false });
         trace!(self, "{kind:?}: replica {replica}");
-        let (begun, since) = (Record::Recovery(Recovery::Begun), self.nanos - 2 * LEASE_NANOS);
+        let (begun, since) = (Record::Recovery(Recovery::Begun), self.net.nanos - 2 * LEASE_NANOS);
         match kind {
             Formatted | Added => self.add_machine(replica, NEXT_KEY, Vec::new(), since),
             Recovered => self.add_machine(replica, NEXT_KEY, vec![begun], since),

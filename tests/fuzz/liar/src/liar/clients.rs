@@ -7,17 +7,17 @@ use bftfs_proto::message::{
     Answer, Basis, Body, Data, Lease, Message, Phase, Promise, Read, Reply, Request,
 };
 use bftfs_proto::types::{ClientId, Principal, SessionId, SlotIndex};
+use bftfs_sim::scripted::{End, as_root};
 
-use crate::net::links::End;
-use crate::net::mounts::call_of;
-use crate::net::{ACCOMPLICE, CLIENT_KEYS, Net, signer};
+use crate::rules::bit;
+use crate::run::{ACCOMPLICE, CLIENT_KEYS, Run, signer};
 use crate::script::Dice;
 
-impl Net<'_> {
+impl Run<'_> {
     pub(crate) fn tell_mount(&mut self, dice: &mut Dice<'_>) {
-        let at = dice.below(self.mounts.len());
-        let session = self.mounts[at].host.client.session().unwrap_or_default();
-        let (number, asked) = (dice.pick(&[1, 0, u64::MAX]), self.now().mono);
+        let at = dice.below(self.net.users.len());
+        let session = self.net.users[at].host.client.session().unwrap_or_default();
+        let (number, asked) = (dice.pick(&[1, 0, u64::MAX]), self.net.now().mono);
         let replies = self.liar.heard.replies.iter().filter(|of| of.tag.session() == Some(session));
         let reply = dice.recent(&replies.collect::<Vec<_>>()).map(|reply| (*reply).clone());
         let message = match (dice.below(10), reply) {
@@ -27,7 +27,7 @@ impl Net<'_> {
             (8, _) => Message::Nudge(session, "anything".into()),
             _ => Message::Renewed(session, Lease { number, asked }),
         };
-        self.say(End::Mount(at).bit(), &message, None);
+        self.say(bit(End::Mount(at)), &message, None);
     }
 
     /// A reply that somebody has given, perhaps with another basis, answer or promise.
@@ -40,7 +40,7 @@ impl Net<'_> {
         if dice.one_in(3) {
             let other = dice.recent(&self.liar.heard.replies).and_then(|of| of.answer.clone());
             let answer = other.filter(|_| dice.one_in(2)).unwrap_or(Answer::NoSession);
-            (reply.digest, reply.size) = (answer.digest(&self.cluster.id), answer.size());
+            (reply.digest, reply.size) = (answer.digest(&self.net.cluster.id), answer.size());
             reply.answer = Some(answer);
         }
         reply
@@ -48,14 +48,16 @@ impl Net<'_> {
 
     pub(crate) fn request(&mut self, dice: &mut Dice<'_>) {
         let ((one, to), own) = (self.audience(dice), self.own());
-        let (me, accomplice) = (own.id, (ACCOMPLICE, CLIENT_KEYS + self.mounts.len()));
-        let (client, key) = if dice.one_in(3) { accomplice } else { (me.as_client(), own.key) };
-        let replica = &self.machines[one].replica;
+        let (me, accomplice) =
+            (own.id, (ACCOMPLICE, signer(CLIENT_KEYS + self.net.users.len()).clone()));
+        let (client, key) =
+            if dice.one_in(3) { accomplice } else { (me.as_client(), own.signer.clone()) };
+        let replica = &self.net.hosts[one].replica;
         let mut sessions = (1..=replica.sessions_opened()).rev().map(SessionId);
         let session = sessions.find(|session| replica.client_of(*session) == Some(client));
         let next = session.map_or(0, |session| replica.requests_of(session)) + 1;
         let number = dice.weighted(&[(5, next), (1, next - 1), (1, next + 1), (1, u64::MAX)]);
-        let operation = call_of(self.some_operation(dice)).encode();
+        let operation = as_root(self.some_operation(dice)).encode();
         self.liar.requests += 1;
         let nonce = self.liar.requests;
         let body = match (session, dice.below(8)) {
@@ -66,7 +68,7 @@ impl Net<'_> {
         };
         let mut request = Request::new(client, body, me);
         if !dice.one_in(8) {
-            request = request.sign(&self.cluster.id, signer(key));
+            request = request.sign(&self.net.cluster.id, &key);
         }
         self.send_request(client, request, to);
     }
@@ -74,7 +76,7 @@ impl Net<'_> {
     /// A replica has no link as a client: it forwards its requests.
     fn send_request(&mut self, client: ClientId, request: Request, to: u16) {
         let (direct, own) = (Message::Request(request.clone()), 1 << self.cast.liar);
-        self.liar.heard.note(&self.cluster.id, &direct);
+        self.liar.heard.note(&self.net.cluster.id, &direct);
         self.feed(Principal::Client(client), &direct, if client == ACCOMPLICE { to } else { own });
         if client != ACCOMPLICE {
             self.say(to, &Message::Data(Data::Request(request)), None);
@@ -97,8 +99,8 @@ impl Net<'_> {
 
     /// Its client has the root promised, and answers no recall.
     fn take_promises(&mut self, session: SessionId) {
-        let (lease, replier) = (Lease { number: 0, asked: self.now().mono }, self.own().id);
-        let operation = call_of(self.judge.names.next(ROOT).lookup()).encode();
+        let (lease, replier) = (Lease { number: 0, asked: self.net.now().mono }, self.own().id);
+        let operation = as_root(self.judge.names.next(ROOT).lookup()).encode();
         let read = Read { session, number: self.liar.requests, operation, replier };
         self.liar.has_lease = true;
         for message in [Message::Renew(session, lease), Message::Read(read)] {

@@ -7,9 +7,10 @@ use bftfs_proto::message::{
     Status, Vote,
 };
 use bftfs_proto::types::{Seq, View, Wall};
+use bftfs_sim::scripted::{HOP, MILLI};
 
-use crate::net::links::Ends;
-use crate::net::{HOP, MILLI, Net, signer};
+use crate::rules::Ends;
+use crate::run::Run;
 use crate::script::Dice;
 
 /// The requests of a batch.
@@ -37,7 +38,7 @@ enum Split {
     OneDiffers,
 }
 
-impl Net<'_> {
+impl Run<'_> {
     /// Proposes for a few numbers in a row, and may vote. It singles out one replica after another.
     /// If no request waits, a program mostly makes a call just before.
     pub(crate) fn propose(&mut self, dice: &mut Dice<'_>) {
@@ -54,7 +55,7 @@ impl Net<'_> {
         let secret = self.some_secret(dice);
         let (fast, votes) = (dice.one_in(2), dice.pick(&[2, 2, 2, 1, 0]));
         let (rounds, pause) = (dice.pick(&[1, 1, 2, 2, 3, 4]), dice.pick(&[0, MILLI]));
-        let Wall(now) = self.now().wall;
+        let Wall(now) = self.net.now().wall;
         let (early, late) = (now - TIME_LAG_NANOS + MILLI, now + TIME_BOUND_NANOS);
         let time = dice.edge(&[now, early, late, 0, u64::MAX]);
         let victims: Vec<usize> = self.correct().collect();
@@ -81,7 +82,7 @@ impl Net<'_> {
     /// The number that a correct primary would propose next.
     fn next_seq(&self, view: View) -> Seq {
         let (of, Seq(top)) = self.liar.heard.top;
-        let is_near = of == view && top <= self.reached() + self.cluster.window;
+        let is_near = of == view && top <= self.reached() + self.net.cluster.window;
         Seq(self.reached().max(if is_near { top } else { 0 }) + 1)
     }
 
@@ -94,23 +95,26 @@ impl Net<'_> {
             Filling::Waiting => waiting.take(8).collect(),
             Filling::Newest => all.last().into_iter().collect(),
         };
-        Batch { requests: requests.iter().map(|of| of.digest(&self.cluster.id)).collect(), time }
+        Batch {
+            requests: requests.iter().map(|of| of.digest(&self.net.cluster.id)).collect(),
+            time,
+        }
     }
 
     /// Perhaps a request that nobody else has: the last such one, a new one of its own, or
     /// a forged one in the name of a mount. A new one may be sent to all a little later.
     fn some_secret(&mut self, dice: &mut Dice<'_>) -> Option<Digest> {
         self.liar.requests += 1;
-        let (own, id, number) = (self.own(), self.cluster.id, self.liar.requests);
-        let (me, signer) = (own.id, signer(own.key));
+        let (own, id, number) = (self.own(), self.net.cluster.id, self.liar.requests);
+        let (me, signer) = (own.id, own.signer.clone());
         let later = dice.pick(&[None, Some(MILLI), Some(30 * MILLI), Some(300 * MILLI)]);
         let (client, body) = match dice.below(16) {
             0..=7 => return None,
             8 | 9 => return self.liar.heard.secrets.last().map(|last| last.digest(&id)),
             10..=12 => (me.as_client(), Body::Open(number, number)),
-            _ => (self.mounts[0].id, Body::Open(1 << 20, number)),
+            _ => (self.net.users[0].id, Body::Open(1 << 20, number)),
         };
-        let request = Request::new(client, body, me).sign(&id, signer);
+        let request = Request::new(client, body, me).sign(&id, &signer);
         if client != me.as_client() {
             self.judge.note_forgery(client, request.tag());
         }
@@ -124,10 +128,10 @@ impl Net<'_> {
 
     /// Sends a proposal, and votes for it in so many phases.
     fn offer(&mut self, to: Ends, proposal: PrePrepare, phases: usize) {
-        let digest = proposal.batch.digest(&self.cluster.id);
+        let digest = proposal.batch.digest(&self.net.cluster.id);
         let votes = vec![Vote { view: proposal.view, seq: proposal.seq, digest }];
         let proposal = Message::PrePrepare(proposal);
-        self.liar.heard.note(&self.cluster.id, &proposal);
+        self.liar.heard.note(&self.net.cluster.id, &proposal);
         let messages = [proposal, Message::Prepare(votes.clone()), Message::Commit(votes)];
         messages[..=phases].iter().for_each(|message| self.say(to, message, None));
     }
@@ -137,7 +141,7 @@ impl Net<'_> {
         let ((one, to), view) = (self.audience(dice), self.some_view(dice));
         let proposals = &self.liar.heard.proposals;
         let mut votes = proposals[proposals.len().saturating_sub(dice.pick(&[1, 2, 8]))..].to_vec();
-        let null = Batch::null().digest(&self.cluster.id);
+        let null = Batch::null().digest(&self.net.cluster.id);
         let other = dice.recent(proposals).map_or(null, |vote| vote.digest);
         if let Some(last) = votes.last_mut() {
             last.digest = dice.pick(&[last.digest, last.digest, other, null]);
@@ -169,17 +173,18 @@ impl Net<'_> {
     pub(crate) fn claim(&mut self, dice: &mut Dice<'_>) {
         let ((one, to), own) = (self.audience(dice), self.own());
         let heard = dice.recent(&self.liar.heard.claims).map(|claim| (claim.seq, claim.state));
-        let (seq, state) = heard.unwrap_or((Seq(self.cluster.checkpoint_interval), Digest::ZERO));
+        let (seq, state) =
+            heard.unwrap_or((Seq(self.net.cluster.checkpoint_interval), Digest::ZERO));
         let (seq, state) =
             (self.some_seq(dice, seq, one), dice.pick(&[state, state, Digest::ZERO]));
-        let claim = Checkpoint::sign(&self.cluster.id, signer(own.key), own.id, seq, state);
+        let claim = Checkpoint::sign(&self.net.cluster.id, &own.signer, own.id, seq, state);
         self.say(to, &Message::Checkpoint(claim), None);
     }
 
     pub(crate) fn tell_status(&mut self, dice: &mut Dice<'_>) {
         let ((one, to), view) = (self.audience(dice), self.some_view(dice));
-        let replica = &self.machines[one].replica;
-        let (stable, window) = (replica.stable(), self.cluster.window);
+        let replica = &self.net.hosts[one].replica;
+        let (stable, window) = (replica.stable(), self.net.cluster.window);
         let bounds = [stable, Seq(stable.0 + 2 * window), Seq(u64::MAX)];
         let bounds = (dice.pick(&bounds), View(view.0.saturating_add(dice.pick(&[1, 3]))));
         let status = Status {
@@ -197,7 +202,7 @@ impl Net<'_> {
     pub(crate) fn fetch(&mut self, dice: &mut Dice<'_>) {
         let ((one, to), heard) = (self.audience(dice), &self.liar.heard);
         let batch = dice.recent(&heard.proposals).map_or(Digest::ZERO, |vote| vote.digest);
-        let request = dice.recent(&heard.requests).map(|of| of.digest(&self.cluster.id));
+        let request = dice.recent(&heard.requests).map(|of| of.digest(&self.net.cluster.id));
         let mut wanted = vec![Fetch::Batch(batch), Fetch::Block(batch)];
         wanted.push(Fetch::Stable(self.some_seq(dice, Seq(0), one)));
         wanted.extend(request.map(Fetch::Request));

@@ -7,11 +7,11 @@ use bftfs_proto::message::{Batch, Checkpoint, Data, Message, NewView, ViewChange
 use bftfs_proto::replica::{Choice, choose};
 use bftfs_proto::types::{Seq, View};
 
-use crate::net::links::Ends;
-use crate::net::{Net, signer};
+use crate::rules::Ends;
+use crate::run::Run;
 use crate::script::Dice;
 
-impl Net<'_> {
+impl Run<'_> {
     /// Shows a certificate, a NEW-VIEW or a change of the members that any replica has. It may lack
     /// a signature.
     pub(crate) fn show_proof(&mut self, dice: &mut Dice<'_>) {
@@ -34,7 +34,7 @@ impl Net<'_> {
         let (own, mut by_seq) = (self.own(), BTreeMap::<Seq, Vec<Checkpoint>>::new());
         for claim in self.liar.heard.claims.iter().filter(|claim| claim.replica != own.id) {
             let sign =
-                || Checkpoint::sign(&own.known.id, signer(own.key), own.id, claim.seq, claim.state);
+                || Checkpoint::sign(&own.known.id, &own.signer, own.id, claim.seq, claim.state);
             by_seq.entry(claim.seq).or_insert_with(|| vec![sign()]).push(claim.clone());
         }
         let complete = by_seq.into_iter().filter(|(seq, of)| of.len() >= own.known.quorum_at(*seq));
@@ -47,7 +47,7 @@ impl Net<'_> {
         let certificate = dice.recent(&self.certificates()).cloned().unwrap_or_default();
         let stable = certificate.first().map_or(Seq(0), |claim| claim.seq);
         let (takes_last, is_latest) = (dice.one_in(2), dice.one_in(2));
-        let window = stable.0 + 1..=stable.0 + self.cluster.window;
+        let window = stable.0 + 1..=stable.0 + self.net.cluster.window;
         let mut votes = BTreeMap::new();
         for vote in &self.liar.heard.proposals {
             let is_taken = takes_last || !votes.contains_key(&vote.seq);
@@ -62,13 +62,13 @@ impl Net<'_> {
         let (own, signature) = (self.own(), Signature::NONE);
         let replica = own.id;
         ViewChange { replica, view, stable, certificate, prepared, accepted, chosen, signature }
-            .sign(&self.cluster.id, signer(own.key))
+            .sign(&self.net.cluster.id, &own.signer)
     }
 
     /// Sends a VIEW-CHANGE for the view that has not begun, or else for the next one.
     pub(crate) fn change_view(&mut self, dice: &mut Dice<'_>) {
         let ((one, to), view) = (self.audience(dice), self.some_view(dice));
-        let view = View(view.0.saturating_add(self.machines[one].replica.is_active().into()));
+        let view = View(view.0.saturating_add(self.net.hosts[one].replica.is_active().into()));
         self.say(to, &Message::ViewChange(self.testimony(dice, view)), None);
     }
 
@@ -76,7 +76,7 @@ impl Net<'_> {
     /// then the choice does not follow from them.
     pub(crate) fn begin_view(&mut self, dice: &mut Dice<'_>) {
         let ((one, to), view) = (self.audience(dice), self.some_view(dice));
-        let (own, omitted) = (self.own(), dice.one_in(2).then(|| self.machines[one].id));
+        let (own, omitted) = (self.own(), dice.one_in(2).then(|| self.net.hosts[one].id));
         let heard = self.liar.heard.changes.iter().filter(|change| change.view == view);
         let mut changes: BTreeMap<_, _> = heard.map(|of| (of.replica, of.clone())).collect();
         changes.retain(|id, _| Some(*id) != omitted);
@@ -86,10 +86,10 @@ impl Net<'_> {
         let Choice { stable, mut chosen } = choose(&own.known, &changes).unwrap_or(nothing);
         match dice.below(12) {
             10 => _ = chosen.pop(),
-            11 => chosen.push(Batch::null().digest(&self.cluster.id)),
+            11 => chosen.push(Batch::null().digest(&self.net.cluster.id)),
             _ => {}
         }
         let new_view = NewView { view, changes, stable, chosen, signature: Signature::NONE };
-        self.say(to, &Message::NewView(new_view.sign(&self.cluster.id, signer(own.key))), None);
+        self.say(to, &Message::NewView(new_view.sign(&self.net.cluster.id, &own.signer)), None);
     }
 }
