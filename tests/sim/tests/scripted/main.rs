@@ -19,6 +19,7 @@ mod custodies;
 mod dates;
 mod decisions;
 mod deposing;
+mod drip;
 mod dropped_logs;
 mod early_repeats;
 #[cfg(feature = "faults")]
@@ -64,5 +65,6 @@ mod slow_transfers;
 mod stalling;
 mod stranded;
 mod successors;
+mod twins;
 mod undone;
 mod vouching;
