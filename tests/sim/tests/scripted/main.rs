@@ -67,4 +67,5 @@ mod stranded;
 mod successors;
 mod twins;
 mod undone;
+mod upgrades;
 mod vouching;
