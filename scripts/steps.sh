@@ -209,7 +209,7 @@ rejoin() {
 # The core must not use I/O, clocks or randomness. A no_std crate cannot even name them.
 no_std() {
     local source status=0
-    for source in bftfs-proto/{,state/,fs/}src bftfs-node/host/src; do
+    for source in bftfs-proto/{,state/,fs/,file-client/}src bftfs-node/host/src; do
         if ! grep -qx '#!\[no_std\]' "$source/lib.rs"; then
             echo "$source/lib.rs lacks #![no_std]"
             status=1

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bftfs_config::Identity;
-use bftfs_fs::behind::BehindStatus;
+use bftfs_file_client::BehindStatus;
 use bftfs_net::ClientHandle;
 use bftfs_net::counters::CounterReport;
 use bftfs_ops::metrics::Metrics;

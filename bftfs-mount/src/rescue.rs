@@ -28,7 +28,7 @@ use std::thread;
 use std::time::Duration;
 
 use bftfs_config::text::plain;
-use bftfs_fs::behind::Rescue;
+use bftfs_file_client::Rescue;
 use parking_lot::Mutex;
 use serde::Serialize;
 use tracing::{error, warn};

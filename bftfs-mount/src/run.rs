@@ -9,7 +9,7 @@ use anyhow::{Context, anyhow, bail};
 use bftfs_client::{Replicas, await_level};
 use bftfs_config::text::plain;
 use bftfs_config::{ClusterFile, Durability, Identity};
-use bftfs_fs::behind::BehindSettings;
+use bftfs_file_client::BehindSettings;
 use bftfs_fs::{Call, Credentials, Errno, FileSystem, Operation, Response};
 use bftfs_net::{AnswerCache, ClientHandle};
 use bftfs_ops::Desk;

@@ -27,7 +27,7 @@ use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use bftfs_client::timer;
-use bftfs_fs::client::{FileCall, ReadPolicy};
+use bftfs_file_client::{FileCall, ReadPolicy};
 use bftfs_proto::client::ClientEvent;
 
 pub use bftfs_client::{Backend, Connection};

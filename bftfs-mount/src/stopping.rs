@@ -11,7 +11,7 @@ use std::sync::{Arc, OnceLock};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use bftfs_fs::behind::BehindStatus;
+use bftfs_file_client::BehindStatus;
 use bftfs_fs::{Call, Credentials, Operation};
 use bftfs_net::ClientHandle;
 use bftfs_proto::client::How;

@@ -1,6 +1,6 @@
 //! Calls about attributes, extended attributes included.
 
-use bftfs_fs::client::FileCall;
+use bftfs_file_client::FileCall;
 use bftfs_fs::{Attributes, FileType, Ino, Operation, SetAttributes, Statistics, XattrMode};
 use bytes::Bytes;
 

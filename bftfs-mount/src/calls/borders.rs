@@ -3,7 +3,7 @@
 //! They give EXDEV, as between two file systems, so that mv(1) copies. The replicas have no such
 //! error: mounts of earlier releases could not decode it.
 
-use bftfs_fs::client::{FileCall, is_of_snapshots};
+use bftfs_file_client::{FileCall, is_of_snapshots};
 use bftfs_fs::{Attributes, Call, Credentials, Ino, Operation, Response};
 
 use super::Volume;

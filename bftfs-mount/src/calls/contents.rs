@@ -1,7 +1,6 @@
 //! Calls that read and write open files.
 
-use bftfs_fs::behind::write_bytes_max;
-use bftfs_fs::client::FileCall;
+use bftfs_file_client::{FileCall, write_bytes_max};
 use bftfs_fs::{Ino, Operation, Response, Touch};
 use bytes::Bytes;
 use tracing::warn;

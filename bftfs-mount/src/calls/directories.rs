@@ -1,6 +1,6 @@
 //! Calls that list directories.
 
-use bftfs_fs::client::FileCall;
+use bftfs_file_client::FileCall;
 use bftfs_fs::{Ino, Touch};
 
 use super::handles::Handle;

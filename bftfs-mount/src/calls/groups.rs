@@ -10,7 +10,7 @@ use std::fs::File;
 use std::io::Read as _;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use bftfs_fs::client::{UNKNOWN_GROUPS, lists_snapshots};
+use bftfs_file_client::{UNKNOWN_GROUPS, lists_snapshots};
 use bftfs_fs::{Call, Credentials, GROUPS_MAX, Ino, Operation};
 use bftfs_proto::client::How;
 use parking_lot::Mutex;

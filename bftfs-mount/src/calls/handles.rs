@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use bftfs_fs::client::OpenId;
+use bftfs_file_client::OpenId;
 use bftfs_fs::{Credentials, Ino};
 use parking_lot::Mutex;
 

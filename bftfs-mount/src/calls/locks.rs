@@ -1,6 +1,6 @@
 //! Calls about locks. Those that release some go on when their process is killed.
 
-use bftfs_fs::client::FileCall;
+use bftfs_file_client::FileCall;
 use bftfs_fs::{Attributes, Credentials, Ino, Lock, LockClass, LockKind, Operation, access};
 
 use super::Volume;

@@ -1,6 +1,6 @@
 //! Calls that look up, create and remove names.
 
-use bftfs_fs::client::FileCall;
+use bftfs_file_client::FileCall;
 use bftfs_fs::{Attributes, Call, Credentials, FileType, Ino, Operation, RenameMode, Touch};
 use bytes::Bytes;
 

@@ -1,6 +1,6 @@
 //! Calls that open and close files.
 
-use bftfs_fs::client::FileCall;
+use bftfs_file_client::FileCall;
 use bftfs_fs::{Attributes, Call, Credentials, Ino, Operation, access};
 use bytes::Bytes;
 

@@ -1,6 +1,6 @@
 //! What mount options make of lookups and reads.
 
-use bftfs_fs::client::ReadPolicy;
+use bftfs_file_client::ReadPolicy;
 use bftfs_fs::{READ_BYTES_MAX, Touch};
 
 use crate::session::Mode;

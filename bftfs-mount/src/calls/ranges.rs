@@ -1,6 +1,6 @@
 //! Calls about parts of open files: seeking, allocating, copying.
 
-use bftfs_fs::client::is_of_snapshots;
+use bftfs_file_client::is_of_snapshots;
 use bftfs_fs::{Allocation, Attributes, Operation, Sought, Touch};
 
 use super::Volume;

@@ -1,6 +1,6 @@
 //! Calls that wait until the replicas have the changes, and what that means for mapped pages.
 
-use bftfs_fs::client::{FileCall, OpenId};
+use bftfs_file_client::{FileCall, OpenId};
 use bftfs_fs::{Ino, Operation};
 
 use super::Volume;

@@ -7,7 +7,7 @@
 
 use std::sync::atomic::Ordering;
 
-use bftfs_fs::client::FileCall;
+use bftfs_file_client::FileCall;
 use bftfs_fs::{Lock, LockClass, LockKind, Operation, access};
 use tracing::warn;
 

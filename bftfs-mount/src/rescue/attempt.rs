@@ -12,8 +12,8 @@ use std::sync::mpsc::{self, Sender};
 use std::thread;
 use std::time::{Duration, SystemTime};
 
+use bftfs_file_client::Rescue;
 use bftfs_fs::Attributes;
-use bftfs_fs::behind::Rescue;
 use bytes::Bytes;
 use tempfile::TempDir;
 

@@ -9,7 +9,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
-use bftfs_fs::behind::Rescue;
+use bftfs_file_client::Rescue;
 use bftfs_fs::{Attributes, Ino, Operation, SetAttributes, SetTime, Time};
 
 use super::files::Saved;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bftfs_fs::behind::Rescue;
+use bftfs_file_client::Rescue;
 use bftfs_fs::{Ino, Operation, RenameMode};
 use bytes::Bytes;
 

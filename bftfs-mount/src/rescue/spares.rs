@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use bftfs_fs::behind::Rescue;
+use bftfs_file_client::Rescue;
 use bftfs_fs::{Call, Ino, Time};
 use tracing::{info, warn};
 

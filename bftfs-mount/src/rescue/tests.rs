@@ -6,8 +6,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _, symlink};
 use std::path::{Path, PathBuf};
 
-use bftfs_fs::behind::BehindSettings;
-use bftfs_fs::client::{AnswerStore, FileClient, FileOutput};
+use bftfs_file_client::{AnswerStore, BehindSettings, FileClient, FileOutput};
 use bftfs_fs::{Call, Credentials, FileSystem, Ino, LEVEL, Operation, ROOT, RenameMode, Response};
 use bftfs_proto::client::How;
 use bftfs_proto::service::{Context, Service as _};

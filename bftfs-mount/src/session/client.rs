@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use bftfs_fs::client::{FileCall, ReadPolicy};
+use bftfs_file_client::{FileCall, ReadPolicy};
 use bftfs_fs::{Attributes, Call, Credentials, Ino, Operation};
 use bftfs_net::clock::nanos;
 use bftfs_proto::client::How;

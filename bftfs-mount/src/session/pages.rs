@@ -271,7 +271,7 @@ pub(crate) fn runs(before: &[Option<Bytes>], data: &[u8]) -> Vec<(usize, usize)>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bftfs_fs::behind::{CALL_BYTES_MAX, write_bytes_max};
+    use bftfs_file_client::{CALL_BYTES_MAX, write_bytes_max};
     use bftfs_fs::{Call, Credentials, GROUPS_MAX, Ino, Operation};
 
     fn largest_user() -> Credentials {

@@ -8,7 +8,7 @@ use std::thread;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bftfs_client::{Backend, Connection, Done, undelegated};
-use bftfs_fs::client::AnswerStore;
+use bftfs_file_client::AnswerStore;
 use bftfs_fs::{Call, Credentials, FileSystem, Ino, Operation, SetAttributes};
 use bftfs_proto::client::{ClientEvent, Failure, How};
 use bftfs_proto::config::OPERATION_BYTES_MAX;

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use bftfs_fs::behind::BehindSettings;
+use bftfs_file_client::BehindSettings;
 use bftfs_fs::{Call, Credentials, Ino, Operation, ROOT, Response};
 use bftfs_mount::calls::Volume;
 use bftfs_mount::fuse::Fuse;

@@ -6,8 +6,7 @@ use std::sync::{Arc, OnceLock, mpsc};
 use std::time::Duration;
 
 use bftfs_client::{Backend, Connection, Done, undelegated};
-use bftfs_fs::behind::BehindSettings;
-use bftfs_fs::client::AnswerStore;
+use bftfs_file_client::{AnswerStore, BehindSettings};
 use bftfs_fs::{
     Allocation, Attributes, Call, Credentials, Ino, Operation, Response, SetAttributes, Sought,
     access, encode_outcome,

@@ -8,7 +8,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bftfs_client::{Backend, Done};
-use bftfs_fs::client::AnswerStore;
+use bftfs_file_client::AnswerStore;
 use bftfs_fs::{Call, Ino, Operation, Response, SetAttributes, Sought, access};
 use bftfs_mount::calls::{OpenHow, Policy, Requester, Volume, WriteTo};
 use bftfs_mount::session::{Completion, Error, Mode};

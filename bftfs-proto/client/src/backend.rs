@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bftfs_fs::client::AnswerStore;
+use bftfs_file_client::AnswerStore;
 use bftfs_net::ClientHandle;
 use bftfs_proto::caching::CacheView;
 use bftfs_proto::client::{Failure, How};

@@ -8,8 +8,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
-use bftfs_fs::behind::{BehindSettings, BehindStatus, Rescue};
-use bftfs_fs::client::{FileCall, FileClient, FileOutput, OpenId, ReadPolicy};
+use bftfs_file_client::{
+    BehindSettings, BehindStatus, FileCall, FileClient, FileOutput, OpenId, ReadPolicy, Rescue,
+};
 use bftfs_fs::{Attributes, Call, Credentials, Errno, Ino, Outcome};
 use bftfs_net::{ClientHandle, Clock};
 use bftfs_proto::client::{ClientEvent, Failure, How};
@@ -253,7 +254,7 @@ impl<B: Backend> Connection<B> {
     }
 
     /// For an owner that hears of closes only after they have returned. For each
-    /// [`Drain`](bftfs_fs::client::Notice::Drain), `drainer` gets something to drop once it has
+    /// [`Drain`](bftfs_file_client::Notice::Drain), `drainer` gets something to drop once it has
     /// passed them on.
     pub fn drain_with(&self, drainer: impl Fn(Arc<dyn Send + Sync>) + Send + Sync + 'static) {
         self.shared.state.lock().drainers.push(Arc::new(drainer));

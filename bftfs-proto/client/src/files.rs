@@ -9,8 +9,7 @@ mod session;
 use std::path::Path;
 use std::sync::Arc;
 
-use bftfs_fs::behind::write_bytes_max;
-use bftfs_fs::client::FileCall;
+use bftfs_file_client::{FileCall, write_bytes_max};
 use bftfs_fs::{
     Attributes, Call, Credentials, DirectoryEntry, Errno, FileType, Ino, Operation, READ_BYTES_MAX,
     READDIR_BYTES_MAX, RenameMode, Response, Touch, access,

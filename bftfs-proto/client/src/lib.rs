@@ -13,7 +13,7 @@
 //! ```
 //!
 //! Below them, a [`Connection`] takes calls from any thread. It drives a
-//! [`FileClient`](bftfs_fs::client::FileClient), which tries delegation, cache and replicas in
+//! [`FileClient`](bftfs_file_client::FileClient), which tries delegation, cache and replicas in
 //! turn.
 
 mod backend;

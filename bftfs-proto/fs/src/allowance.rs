@@ -22,7 +22,7 @@ const PROBE_MISSES: u64 = 8;
 
 /// See the module. Its memory grows with the files that its owner knows.
 #[derive(Debug)]
-pub(crate) struct Allowance {
+pub struct Allowance {
     left: usize,
     /// What was prefetched, and not used yet.
     unused: BTreeSet<Ino>,
@@ -43,12 +43,13 @@ impl Default for Allowance {
 }
 
 impl Allowance {
-    pub(crate) const fn left(&self) -> usize {
+    /// The bytes that are left.
+    pub const fn left(&self) -> usize {
         self.left
     }
 
     /// Something is prefetched. `None` if its use would prove nothing.
-    pub(crate) fn spend(&mut self, ino: Option<Ino>) {
+    pub fn spend(&mut self, ino: Option<Ino>) {
         // The second time it is usually cached.
         let is_new = ino.is_none_or(|ino| self.unused.insert(ino));
         self.left = self.left.saturating_sub(is_new.into());
@@ -60,7 +61,7 @@ impl Allowance {
 
     /// A program has got a part of a listing, with so many entries that could be prefetched. One
     /// directory is allowed whole, however large it is.
-    pub(crate) fn listed(&mut self, part: &[DirectoryEntry], count: usize) {
+    pub fn listed(&mut self, part: &[DirectoryEntry], count: usize) {
         let is_first = part.first().is_some_and(|entry| entry.cookie == COOKIE_SELF);
         self.listed = if is_first { count } else { self.listed.saturating_add(count) };
         self.earn(count);
@@ -68,14 +69,14 @@ impl Allowance {
     }
 
     /// A program uses a file or directory.
-    pub(crate) fn used(&mut self, ino: Ino) {
+    pub fn used(&mut self, ino: Ino) {
         if self.unused.remove(&ino) {
             self.earn(HIT);
         }
     }
 
     /// A program has to wait for something in this directory.
-    pub(crate) fn missed(&mut self, directory: Ino) {
+    pub fn missed(&mut self, directory: Ino) {
         self.misses += 1;
         self.earn(self.misses.is_multiple_of(PROBE_MISSES).into());
         if self.directory.replace(directory) == Some(directory) {

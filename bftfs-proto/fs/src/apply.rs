@@ -15,7 +15,7 @@ use crate::rules::Admitted;
 use crate::state::{Circumstances, Reach, Reader, Writer};
 
 /// Executes a call in the agreed order, or that of the session that holds its files.
-pub(crate) fn execute(
+pub fn execute(
     tree: &mut Tree,
     circumstances: &Circumstances,
     mut admitted: Admitted,
@@ -167,7 +167,7 @@ fn may_move_atime(reader: Reader<'_>, file: Option<Ino>, touch: Touch, now: Time
 
 /// Answers a call without ordering. `None` if it would change the state, or if the answer depends
 /// on what the session keeps.
-pub(crate) fn query(state: &Tree, context: &Context, mut admitted: Admitted) -> Option<Outcome> {
+pub fn query(state: &Tree, context: &Context, mut admitted: Admitted) -> Option<Outcome> {
     let effect = admitted.effect();
     if !effect.allows_fast_read() {
         return None;

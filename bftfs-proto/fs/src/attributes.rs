@@ -53,7 +53,7 @@ pub struct Time {
 
 impl Time {
     /// Converts to the agreed clock; a time that it cannot represent becomes the nearest one.
-    pub(crate) fn to_wall(self) -> Wall {
+    pub fn to_wall(self) -> Wall {
         let seconds = u64::try_from(self.sec).unwrap_or(0).saturating_mul(1_000_000_000);
         Wall(seconds.saturating_add(self.nsec.into()))
     }

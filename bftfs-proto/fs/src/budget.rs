@@ -30,7 +30,7 @@ impl Writer<'_> {
 }
 
 /// The least bytes that a logged operation takes of the room set aside.
-pub(crate) fn charge(operation: &Operation, call_bytes: usize) -> u64 {
+pub fn charge(operation: &Operation, call_bytes: usize) -> u64 {
     let copied = if let Operation::Copy { length, .. } = operation { *length } else { 0 };
     CHARGE_BYTES + call_bytes as u64 + copied.min(COPY_BYTES_MAX)
 }
@@ -48,14 +48,14 @@ fn may_make_inode(operation: &Operation) -> bool {
 }
 
 /// The least bytes that must be left of a budget for an operation with this charge.
-pub(crate) fn needed(operation: &Operation, charge: u64) -> u64 {
+pub fn needed(operation: &Operation, charge: u64) -> u64 {
     if may_make_inode(operation) { charge.max(INODE_BYTES) } else { charge }
 }
 
 /// Executes a change of delegated files for which `left` bytes of a budget are left. Returns the
 /// bytes that it took of them: its `charge`, or more if it stored more.
 /// What fits into the budget is never refused for the quota.
-pub(crate) fn execute_within(
+pub fn execute_within(
     tree: &mut Tree,
     circumstances: &Circumstances,
     mut admitted: Admitted,

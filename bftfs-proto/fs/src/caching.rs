@@ -89,7 +89,7 @@ impl Caching for FileSystem {
 }
 
 /// The cached answer to a call. Contents are kept in pieces, all other answers under their calls.
-pub(crate) fn find(call: &Call, cache: &mut dyn CacheView) -> Option<Outcome> {
+pub fn find(call: &Call, cache: &mut dyn CacheView) -> Option<Outcome> {
     let range = pieces::range(&call.operation);
     if let Some(data) =
         range.and_then(|(at, range)| pieces::read(&call.credentials, at, range, cache))
@@ -122,7 +122,7 @@ fn held(top: Ino) -> Known {
 }
 
 /// The question whether this session holds the delegation of a directory.
-pub(crate) fn holds(top: Ino) -> Bytes {
+pub fn holds(top: Ino) -> Bytes {
     let operation = Operation::Holds { ino: top };
     Call { credentials: Credentials::default(), operation }.encode()
 }

@@ -59,14 +59,14 @@ impl Call {
     }
 
     /// Appends its encoding to `bytes`.
-    pub(crate) fn encode_after(&self, bytes: Vec<u8>) -> Vec<u8> {
+    pub fn encode_after(&self, bytes: Vec<u8>) -> Vec<u8> {
         let mut bytes = append(self, bytes);
         bytes.extend_from_slice(self.operation.data().map_or(&[], |data| data));
         bytes
     }
 
     /// Encodes a call that is kept. Its data then shares memory with the encoding.
-    pub(crate) fn encode_shared(&mut self) -> Bytes {
+    pub fn encode_shared(&mut self) -> Bytes {
         let bytes = self.encode();
         if let Some(data) = self.data_mut() {
             *data = bytes.slice(bytes.len() - data.len()..);
@@ -101,7 +101,7 @@ impl Call {
 }
 
 /// Encodes a call from its parts.
-pub(crate) fn encode_call(credentials: &Credentials, operation: &Operation) -> Bytes {
+pub fn encode_call(credentials: &Credentials, operation: &Operation) -> Bytes {
     let data = operation.data().map_or(&[][..], |data| data);
     let mut bytes = encode(&(credentials, operation), data.len());
     bytes.extend_from_slice(data);

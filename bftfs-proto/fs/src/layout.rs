@@ -72,7 +72,7 @@ use serde::{Deserialize, Serialize};
 use crate::attributes::{Attributes, FileType, Ino, Time};
 
 /// Size of a block in bytes.
-pub(crate) const BLOCK_BYTES: usize = 32 << 10;
+pub const BLOCK_BYTES: usize = 32 << 10;
 /// Maximum length of a name in bytes.
 pub(crate) const NAME_BYTES_MAX: usize = 255;
 /// Maximum length of the target of a symbolic link in bytes (PATH_MAX without the NUL).
@@ -80,25 +80,28 @@ pub(crate) const TARGET_BYTES_MAX: usize = 4095;
 /// Maximum number of names of a file that is not a directory, as on ext4.
 pub(crate) const LINKS_MAX: u32 = 65_000;
 /// Maximum size of a file in bytes.
-pub(crate) const FILE_BYTES_MAX: u64 = i64::MAX as u64;
+pub const FILE_BYTES_MAX: u64 = i64::MAX as u64;
 /// Bytes that a name takes of the quota in addition to its length.
 pub(crate) const ENTRY_BYTES: u64 = 64;
 /// Maximum number of blocks and attributes that one operation removes, with one exception: see
 /// `Writer::cut`.
-pub(crate) const REMOVED_BLOCKS_MAX: usize = 256;
+pub const REMOVED_BLOCKS_MAX: usize = 256;
 
 /// The cookie of `.`.
-pub(crate) const COOKIE_SELF: u64 = 1;
+pub const COOKIE_SELF: u64 = 1;
 /// The cookie of `..`.
-pub(crate) const COOKIE_PARENT: u64 = 2;
+pub const COOKIE_PARENT: u64 = 2;
 /// The first cookie of a name.
-pub(crate) const COOKIE_FIRST: u64 = 3;
+pub const COOKIE_FIRST: u64 = 3;
 
 /// The first byte of the keys of each table.
-pub(crate) mod table {
+pub mod table {
     macro_rules! tables {
         ($($name:ident = $number:literal, versioned: $is_versioned:literal;)*) => {
-            $(pub(crate) const $name: u8 = $number;)*
+            $(
+                /// See `docs/on-disk.md`.
+                pub const $name: u8 = $number;
+            )*
 
             /// Tables whose records belong to an inode, a client or a snapshot. That is read first,
             /// and its record has the time of the last change
@@ -162,45 +165,48 @@ pub(crate) mod mark {
 
 /// The file system as a whole.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Superblock {
+pub struct Superblock {
     /// Capacity in bytes.
-    pub(crate) capacity_bytes: u64,
+    pub capacity_bytes: u64,
     /// Capacity in inodes.
-    pub(crate) capacity_inodes: u64,
+    pub capacity_inodes: u64,
     /// The sum of `held` over all inodes.
-    pub(crate) used_bytes: u64,
+    pub used_bytes: u64,
     /// Inodes in use.
-    pub(crate) used_inodes: u64,
+    pub used_inodes: u64,
     /// The number of the next inode or fork.
-    pub(crate) next_number: u64,
+    pub next_number: u64,
 }
 
 impl Superblock {
-    pub(crate) fn of(tree: &Tree) -> Self {
+    /// That of a file system.
+    pub fn of(tree: &Tree) -> Self {
         load(tree, SUPERBLOCK_KEY).expect("a file system has a superblock")
     }
 }
 
 /// An inode: a file of any type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Inode {
-    pub(crate) kind: FileType,
+pub struct Inode {
+    /// The type of the file.
+    pub kind: FileType,
     /// Permission bits, at most `0o7777`, and bits of [`mark`].
     pub(crate) mode: u16,
     pub(crate) uid: u32,
     pub(crate) gid: u32,
-    pub(crate) nlink: u32,
+    /// The number of its names.
+    pub nlink: u32,
     pub(crate) rdev: u32,
     /// Bytes of the contents or the target; entries of a directory.
-    pub(crate) size: u64,
+    pub size: u64,
     /// Bytes that the inode takes of the quota.
-    pub(crate) held: u64,
+    pub held: u64,
     /// The fork of a regular file; otherwise 0.
-    pub(crate) fork: u64,
+    pub fork: u64,
     /// The parent of a directory; the root and directories without a name are their own parent.
     /// The directory of a regular file that was made without a name, until it gets one. Otherwise
     /// 0.
-    pub(crate) parent: Ino,
+    pub parent: Ino,
     /// The next cookie of a directory; otherwise 0.
     pub(crate) next_cookie: u64,
     pub(crate) atime: Time,
@@ -226,7 +232,8 @@ impl Inode {
         self.ctime.max(self.atime).to_wall().0
     }
 
-    pub(crate) fn attributes(&self, ino: Ino) -> Attributes {
+    /// What stat(2) shows of it.
+    pub fn attributes(&self, ino: Ino) -> Attributes {
         Attributes {
             ino,
             kind: self.kind,
@@ -248,18 +255,21 @@ impl Inode {
 
 /// A directory entry, found by name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Dentry {
-    pub(crate) ino: Ino,
+pub struct Dentry {
+    /// The file that has the name.
+    pub ino: Ino,
     pub(crate) kind: FileType,
     pub(crate) cookie: u64,
 }
 
 /// A directory entry, found by cookie.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Slot {
-    pub(crate) ino: Ino,
+pub struct Slot {
+    /// The file that has the name.
+    pub ino: Ino,
     pub(crate) kind: FileType,
-    pub(crate) name: Bytes,
+    /// The name.
+    pub name: Bytes,
 }
 
 /// Records that are removed step by step.
@@ -318,7 +328,7 @@ impl Garbage {
 }
 
 /// The first key of a table that begins with this number.
-pub(crate) fn one(table: u8, number: u64) -> [u8; 9] {
+pub fn one(table: u8, number: u64) -> [u8; 9] {
     let mut key = [table; 9];
     key[1..].copy_from_slice(&number.to_be_bytes());
     key
@@ -342,13 +352,16 @@ pub(crate) fn split_named(key: &[u8]) -> Option<(Ino, &[u8])> {
     Some((Ino(u64::from_be_bytes(*ino)), name))
 }
 
-pub(crate) const SUPERBLOCK_KEY: &[u8] = &[table::SUPERBLOCK];
+/// The key of the [`Superblock`].
+pub const SUPERBLOCK_KEY: &[u8] = &[table::SUPERBLOCK];
 
-pub(crate) fn inode_key(ino: Ino) -> [u8; 9] {
+/// The key of an [`Inode`].
+pub fn inode_key(ino: Ino) -> [u8; 9] {
     one(table::INODE, ino.0)
 }
 
-pub(crate) fn dentry_key(directory: Ino, name: &[u8]) -> Vec<u8> {
+/// The key of a [`Dentry`].
+pub fn dentry_key(directory: Ino, name: &[u8]) -> Vec<u8> {
     named(table::DENTRY, directory, name)
 }
 
@@ -356,7 +369,8 @@ pub(crate) fn slot_key(directory: Ino, cookie: u64) -> [u8; 17] {
     two(table::SLOT, directory.0, cookie)
 }
 
-pub(crate) fn block_key(fork: u64, index: u64) -> [u8; 17] {
+/// The key of a block of contents.
+pub fn block_key(fork: u64, index: u64) -> [u8; 17] {
     two(table::BLOCK, fork, index)
 }
 
@@ -411,7 +425,7 @@ pub(crate) fn unnamed_key(ino: Ino) -> [u8; 9] {
 }
 
 /// The number in a key that has exactly one.
-pub(crate) fn number_of(key: &[u8]) -> Option<u64> {
+pub fn number_of(key: &[u8]) -> Option<u64> {
     Some(u64::from_be_bytes(key.get(1..)?.try_into().ok()?))
 }
 
@@ -509,7 +523,7 @@ pub(crate) fn directory_of(key: &[u8]) -> Option<Ino> {
 }
 
 /// Splits a key of two numbers.
-pub(crate) fn split_two(key: &[u8]) -> Option<(u64, u64)> {
+pub fn split_two(key: &[u8]) -> Option<(u64, u64)> {
     let (_, numbers) = key.split_first()?;
     let (first, second) = numbers.split_first_chunk::<8>()?;
     Some((u64::from_be_bytes(*first), u64::from_be_bytes(second.try_into().ok()?)))
@@ -528,25 +542,25 @@ pub(crate) fn resident(entry: TreeEntry<'_>) -> Found<'_> {
 }
 
 /// Decodes a resident record. Only this crate writes to the tree, so records are well-formed.
-pub(crate) fn decode<T: DeserializeOwned>(entry: TreeEntry<'_>) -> T {
+pub fn decode<T: DeserializeOwned>(entry: TreeEntry<'_>) -> T {
     postcard::from_bytes(&resident(entry)).expect("records are as they were written")
 }
 
 /// Reads a resident record.
-pub(crate) fn load<T: DeserializeOwned>(tree: &Tree, key: &[u8]) -> Option<T> {
+pub fn load<T: DeserializeOwned>(tree: &Tree, key: &[u8]) -> Option<T> {
     debug_assert!(is_resident(key), "the value of {key:02x?} can be missing");
     tree.entry(key).map(decode)
 }
 
 /// Writes a record.
-pub(crate) fn store<T: Serialize>(tree: &mut Tree, key: &[u8], record: &T) {
+pub fn store<T: Serialize>(tree: &mut Tree, key: &[u8], record: &T) {
     let bytes = postcard::to_vec(record).expect("records serialise into memory");
     tree.insert(key, bytes);
 }
 
 /// The index of the block that contains `offset`, and the offset within the block.
 #[expect(clippy::cast_possible_truncation, reason = "a place in a block is small")]
-pub(crate) fn place(offset: u64) -> (u64, usize) {
+pub fn place(offset: u64) -> (u64, usize) {
     let block = BLOCK_BYTES as u64;
     (offset / block, (offset % block) as usize)
 }

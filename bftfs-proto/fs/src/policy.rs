@@ -46,7 +46,7 @@ use crate::operation::{DiskSpace, Operation};
 use crate::sessions::delegation::{Wanted, nudge_about, unsent_bytes, wanted};
 use crate::sessions::limbo::awaited_subscribers;
 
-pub(crate) use self::cold::{WARNING_NANOS, WARNINGS};
+pub use self::cold::{WARNING_NANOS, WARNINGS};
 pub use self::disk::{DiskReport, DiskUse};
 pub use self::overdue::{Lapse, SILENCE_NANOS_MAX};
 

@@ -21,7 +21,7 @@ use crate::sessions::ranges;
 use crate::state::{Circumstances, Delegated, Reach, Writer, limit};
 
 /// After so many steps, the rest of a log is left to be sent again.
-pub(crate) const LOG_STEPS_MAX: u64 = limit(OPERATION_STEPS_MAX / 4, 128);
+pub const LOG_STEPS_MAX: u64 = limit(OPERATION_STEPS_MAX / 4, 128);
 /// A log removes the garbage of at most so many operations, after its changes. In between, that
 /// would use up its steps, and the holder would have to send most of it again.
 const SWEEPS_MAX: usize = 16;

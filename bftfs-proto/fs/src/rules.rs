@@ -196,14 +196,15 @@ impl Rule {
 const NO_SESSION: SessionId = SessionId(0);
 
 /// A call that the rule of its client admits.
-pub(crate) struct Admitted {
+#[derive(Debug)]
+pub struct Admitted {
     pub(crate) call: Call,
     /// The files that it can use.
     pub(crate) reach: Reach,
     /// The rule of its client.
     pub(crate) rule: Rule,
     /// It ends with removing garbage, unless it is part of an operation that does.
-    pub(crate) sweeps: bool,
+    pub sweeps: bool,
     /// The top of the client's subtree, if the call has to be kept within that.
     top: Option<Ino>,
     /// Its client, unless it is a report or comes from a log.
@@ -266,7 +267,7 @@ fn decode(tree: &Tree, bytes: &Bytes, level_of: LevelOf) -> Result<Call, Errno> 
 impl Admitted {
     /// A call of a session on files that were granted to it under this rule. They are all within
     /// its subtree.
-    pub(crate) fn by_holder(call: Call, reach: Reach, rule: &Rule) -> Result<Self, Errno> {
+    pub fn by_holder(call: Call, reach: Reach, rule: &Rule) -> Result<Self, Errno> {
         Ok(Self {
             call: rule.apply(call)?,
             reach,

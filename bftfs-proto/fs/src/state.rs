@@ -14,28 +14,31 @@ use crate::layout::{self, Inode, SUPERBLOCK_KEY, Superblock};
 use crate::objects;
 use crate::operation::{Balance, OPERATION_STEPS_MAX, Rule};
 
-/// A limit, or a small one in the unit tests of this package, whose random calls must reach it.
-pub(crate) const fn limit(usual: u64, small: u64) -> u64 {
-    if cfg!(test) { small } else { usual }
+/// A limit, or a small one in the package `bftfs-fs-small`, whose tests must reach it.
+pub const fn limit(usual: u64, small: u64) -> u64 {
+    if matches!(env!("CARGO_PKG_NAME").as_bytes(), b"bftfs-fs-small") { small } else { usual }
 }
 
 /// Who has an operation executed, and when.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Circumstances {
-    pub(crate) client: ClientId,
-    pub(crate) session: SessionId,
-    pub(crate) now: Time,
+pub struct Circumstances {
+    /// The client that asks.
+    pub client: ClientId,
+    /// Its session.
+    pub session: SessionId,
+    /// The agreed time.
+    pub now: Time,
     /// The sequence number of the batch.
-    pub(crate) seq: Seq,
+    pub seq: Seq,
     /// The number of replicas with which the cluster was made.
-    pub(crate) founders: usize,
+    pub founders: usize,
 }
 
 /// The files that an operation can use. Others are refused with EBUSY.
 ///
 /// It has no `==`, with which a new variant would skip checks such as retention in silence.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Reach {
+pub enum Reach {
     /// All that are not delegated.
     Shared,
     /// Those of one delegation.
@@ -53,7 +56,7 @@ impl Reach {
 
 /// The files of a delegation, and what an operation may do with them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Delegated {
+pub struct Delegated {
     /// The first number.
     pub(crate) top: Ino,
     pub(crate) last: Ino,
@@ -66,7 +69,7 @@ pub(crate) struct Delegated {
 
 impl Delegated {
     /// These numbers, without a budget.
-    pub(crate) fn numbers(top: Ino, last: Ino) -> Self {
+    pub fn numbers(top: Ino, last: Ino) -> Self {
         Self { top, last, since: Time::default(), room: None }
     }
 }

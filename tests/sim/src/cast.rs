@@ -63,7 +63,7 @@ pub struct Choices {
     pub fault: Option<Fault>,
     /// A rule that every file client violates in a run with handles.
     #[cfg(feature = "faults")]
-    pub file_fault: Option<bftfs_fs::client::FileFault>,
+    pub file_fault: Option<bftfs_file_client::FileFault>,
     /// A past fault that the workload `storage` puts back.
     pub storage_fault: Option<StorageFault>,
     /// How many of its last events a failed run reports.

@@ -29,7 +29,7 @@ use std::fmt;
 use std::rc::Rc;
 use std::task::{Context, Waker};
 
-use bftfs_fs::client::{Notice, ReadPolicy};
+use bftfs_file_client::{Notice, ReadPolicy};
 use bftfs_fs::{Call, Operation, Response, decode_outcome, nudged_delegation};
 use bftfs_proto::client::{ClientEvent, ClientOutput};
 use bftfs_proto::message::Message;

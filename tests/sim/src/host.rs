@@ -6,8 +6,8 @@
 use std::cell::RefCell;
 use std::collections::{BTreeSet, VecDeque};
 
+use bftfs_file_client::{AnswerStore, FileClient, FileOutput, Notice};
 use bftfs_fs::Outcome;
-use bftfs_fs::client::{AnswerStore, FileClient, FileOutput, Notice};
 use bftfs_proto::caching::CacheView;
 use bftfs_proto::client::{Client, ClientInput, ClientOutput, Failure, How};
 use bftfs_proto::types::{Mono, Now};

@@ -83,7 +83,7 @@ struct Arguments {
     /// With `--workload handles`, have every file client violate this rule: some runs must fail
     #[cfg(feature = "faults")]
     #[arg(long, value_name = "NAME")]
-    file_fault: Option<bftfs_fs::client::FileFault>,
+    file_fault: Option<bftfs_file_client::FileFault>,
     /// With `--workload storage` and the feature `faults`, put back a fault: some runs must fail
     #[arg(long, value_name = "NAME")]
     storage_fault: Option<StorageFault>,

@@ -8,7 +8,7 @@ mod mixed;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bftfs_fs::behind::BehindSettings;
+use bftfs_file_client::BehindSettings;
 use bftfs_host::HostedService;
 use bftfs_proto::Tree;
 use bftfs_proto::auth::PublicKey;

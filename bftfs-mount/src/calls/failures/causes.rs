@@ -3,7 +3,7 @@
 use std::sync::mpsc;
 use std::time::Duration;
 
-use bftfs_fs::client::{OpenId, is_of_snapshots};
+use bftfs_file_client::{OpenId, is_of_snapshots};
 use bftfs_fs::{Call, Errno, Operation, Outcome, ROOT, Response, Statistics};
 use bftfs_proto::client::{Failure, How};
 

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bftfs_file_client::{FileClient, FileOutput, Notice};
 use bftfs_fs::LockQuestion;
-use bftfs_fs::client::{FileClient, FileOutput, Notice};
 use bftfs_proto::client::{ClientEvent, Failure, How};
 use bytes::Bytes;
 use parking_lot::MutexGuard;

@@ -5,8 +5,7 @@ mod stream;
 
 use std::path::{Path, PathBuf};
 
-use bftfs_fs::behind::write_bytes_max;
-use bftfs_fs::client::{FileCall, OpenId};
+use bftfs_file_client::{FileCall, OpenId, write_bytes_max};
 use bftfs_fs::{Attributes, Errno, Ino, Operation, READ_BYTES_MAX, Response, SetAttributes};
 use bftfs_proto::client::Failure;
 use bytes::Bytes;

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use bftfs_fs::client::FileCall;
+use bftfs_file_client::FileCall;
 use bftfs_fs::{Errno, FileType, Operation, access};
 
 use super::{Cause, FILE_MODE, File, FileError, Files, attributes_in};

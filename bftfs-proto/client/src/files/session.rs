@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
-use bftfs_fs::client::{FileCall, ReadPolicy};
+use bftfs_file_client::{FileCall, ReadPolicy};
 use bftfs_fs::{Call, Credentials, FileSystem, Operation, Response};
 use bftfs_net::{AnswerCache, ClientHandle};
 use bftfs_proto::client::{Failure, How};

@@ -16,7 +16,8 @@ use crate::operation::{Operation, Outcome, Response, access};
 use super::Seen;
 
 /// A directory that a name is known to lead to.
-pub(crate) enum Way {
+#[derive(Debug)]
+pub enum Way {
     /// With its present attributes.
     Exact(Attributes),
     /// With its rights.
@@ -60,7 +61,7 @@ pub(super) fn known_rights(seen: &Seen<'_>, open: &Operation, outcome: &Outcome)
 }
 
 /// Where a lookup leads, if that is known to be a directory.
-pub(crate) fn way(lookup: &Call, cache: &mut dyn CacheView) -> Option<Way> {
+pub fn way(lookup: &Call, cache: &mut dyn CacheView) -> Option<Way> {
     let number = cache.get(&lasting(&lookup.encode()))?;
     let (ino, who) = (Ino(u64::from_le_bytes(*number.first_chunk()?)), &lookup.credentials);
     let exact = attributes(&encode_call(who, &Operation::Getattr { ino }), cache).map(Way::Exact);
@@ -68,7 +69,7 @@ pub(crate) fn way(lookup: &Call, cache: &mut dyn CacheView) -> Option<Way> {
 }
 
 /// The rights of a directory.
-pub(crate) fn rights(who: &Credentials, ino: Ino, cache: &mut dyn CacheView) -> Option<Attributes> {
+pub fn rights(who: &Credentials, ino: Ino, cache: &mut dyn CacheView) -> Option<Attributes> {
     attributes(&lasting(&encode_call(who, &Operation::Getattr { ino })), cache)
 }
 

@@ -33,7 +33,7 @@ const KEY_BYTES_MAX: usize = MARK_BYTES + 3 * 8;
 const PIECES_MAX: usize = 32;
 
 /// A file, an offset and a length.
-pub(crate) type FileRange = (Ino, u64, u32);
+pub type FileRange = (Ino, u64, u32);
 /// A file, with its snapshot unless it is live.
 type File = (Option<u64>, Ino);
 
@@ -106,7 +106,7 @@ pub(super) fn known(
 
 /// What a user would read at the replicas, if the cache has all of it. It is copied only if it lies
 /// in several pieces.
-pub(crate) fn read(
+pub fn read(
     who: &Credentials,
     snapshot: Option<u64>,
     (ino, offset, length): FileRange,

@@ -37,7 +37,7 @@ const RWX: u16 = 0o7;
 
 /// The two kinds of ACL of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum AclKind {
+pub enum AclKind {
     /// Determines who may access the file.
     Access,
     /// Inherited by files that are created in the directory.
@@ -46,7 +46,7 @@ pub(crate) enum AclKind {
 
 impl AclKind {
     /// The name of the extended attribute.
-    pub(crate) const fn name(self) -> &'static [u8] {
+    pub const fn name(self) -> &'static [u8] {
         match self {
             Self::Access => b"system.posix_acl_access",
             Self::Default => b"system.posix_acl_default",
@@ -96,11 +96,11 @@ impl Ace {
 /// An access control list. Its entries are sorted, so that replicas store the same bytes whatever
 /// the order in which a client sent them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Acl(Vec<Ace>);
+pub struct Acl(Vec<Ace>);
 
 impl Acl {
     /// Decodes an ACL from a client.
-    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, Errno> {
+    pub fn decode(bytes: &[u8]) -> Result<Self, Errno> {
         let (version, aces) = bytes.split_first_chunk().ok_or(Errno::EINVAL)?;
         if u32::from_le_bytes(*version) != VERSION {
             return Err(Errno::EOPNOTSUPP);
@@ -145,7 +145,7 @@ impl Acl {
     }
 
     /// The permission bits that correspond to the ACL.
-    pub(crate) fn mode(&self) -> u16 {
+    pub fn mode(&self) -> u16 {
         let classes = [tag::USER_OBJ, self.group_class(), tag::OTHER];
         let bits = classes.map(|tag| self.permissions(tag, NO_ID).unwrap_or(0));
         bits[0] << 6 | bits[1] << 3 | bits[2]

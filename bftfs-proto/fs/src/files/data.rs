@@ -18,12 +18,14 @@ use crate::state::Writer;
 const SHARED_WRITE_BYTES_MIN: usize = 128 << 10;
 
 /// The part of a byte range that lies in one block.
-#[derive(Clone, Copy)]
-pub(crate) struct Piece {
-    pub(crate) index: u64,
+#[derive(Clone, Copy, Debug)]
+pub struct Piece {
+    /// The number of the block.
+    pub index: u64,
     /// The offset within the block.
-    pub(crate) start: usize,
-    pub(crate) length: usize,
+    pub start: usize,
+    /// In bytes.
+    pub length: usize,
 }
 
 impl Piece {
@@ -38,7 +40,7 @@ impl Piece {
 }
 
 /// Splits a byte range at block boundaries.
-pub(crate) fn pieces(mut offset: u64, mut length: usize) -> impl Iterator<Item = Piece> {
+pub fn pieces(mut offset: u64, mut length: usize) -> impl Iterator<Item = Piece> {
     core::iter::from_fn(move || {
         let (index, start) = layout::place(offset);
         let piece = Piece { index, start, length: length.min(BLOCK_BYTES - start) };
@@ -49,7 +51,7 @@ pub(crate) fn pieces(mut offset: u64, mut length: usize) -> impl Iterator<Item =
 }
 
 /// Splits runs at block boundaries.
-pub(crate) fn parts<'a>(runs: &[(u64, &'a [u8])]) -> impl Iterator<Item = (Piece, &'a [u8])> {
+pub fn parts<'a>(runs: &[(u64, &'a [u8])]) -> impl Iterator<Item = (Piece, &'a [u8])> {
     runs.iter().flat_map(|&(offset, mut data)| {
         pieces(offset, data.len()).map(move |piece| {
             (piece, data.split_off(..piece.length).expect("the pieces add up to the run"))
@@ -59,7 +61,7 @@ pub(crate) fn parts<'a>(runs: &[(u64, &'a [u8])]) -> impl Iterator<Item = (Piece
 
 /// The offset and data of each run, cut off at `end`. `None` if the runs do not account for all of
 /// `data`, or exceed the largest offset.
-pub(crate) fn place_runs<'a>(
+pub fn place_runs<'a>(
     mut offset: u64,
     runs: &[(u32, u32)],
     mut data: &'a [u8],

@@ -13,9 +13,9 @@ use crate::operation::{SetAttributes, access};
 use crate::state::Reader;
 
 /// Set-user-ID.
-pub(crate) const S_ISUID: u16 = 0o4000;
+pub const S_ISUID: u16 = 0o4000;
 /// Set-group-ID. On a directory: new files get its group.
-pub(crate) const S_ISGID: u16 = 0o2000;
+pub const S_ISGID: u16 = 0o2000;
 /// Sticky. On a directory: only owners remove files in it.
 pub(crate) const S_ISVTX: u16 = 0o1000;
 const S_IXGRP: u16 = 0o010;

@@ -43,7 +43,7 @@ impl Gathering {
 }
 
 /// The round in a nudge; `None` if it is another nudge.
-pub(crate) fn nudged_round(about: &[u8]) -> Option<u64> {
+pub fn nudged_round(about: &[u8]) -> Option<u64> {
     Some(u64::from_le_bytes(about.strip_prefix(NUDGE)?.try_into().ok()?))
 }
 

@@ -45,7 +45,7 @@ macro_rules! properties {
             /// Whether a holder may log the operation, if it uses only delegated files. Replicas
             /// execute this, so the answer for a released operation never changes: that for all of
             /// level 1 is yes.
-            pub(crate) const fn may_be_logged(&self) -> bool {
+            pub const fn may_be_logged(&self) -> bool {
                 match self { $(Self::$variant { .. } => $logged,)* }
             }
 
@@ -58,7 +58,7 @@ macro_rules! properties {
             }
 
             /// The data that the operation writes. [`crate::Call::encode`] appends it to the call.
-            pub(crate) const fn data(&self) -> Option<&Bytes> {
+            pub const fn data(&self) -> Option<&Bytes> {
                 match self { $(Self::$variant { $($data,)? .. } => optional!($($data)?),)* }
             }
 
@@ -66,7 +66,7 @@ macro_rules! properties {
             ///
             /// Operations that release what the session itself keeps or has locked give none. An
             /// operation without inodes is executed without credentials.
-            pub(crate) fn inos(&mut self) -> impl Iterator<Item = &mut Ino> {
+            pub fn inos(&mut self) -> impl Iterator<Item = &mut Ino> {
                 let (first, second) = match self {
                     $(Self::$variant { $($first, $($second,)?)? .. } => {
                         (optional!($($first)?), optional!($($($second)?)?))
@@ -222,7 +222,7 @@ impl Operation {
 
     /// All files that the operation names, if it uses no others but those in them. A session that
     /// holds them can execute it itself.
-    pub(crate) fn files(&mut self) -> Option<Vec<Ino>> {
+    pub fn files(&mut self) -> Option<Vec<Ino>> {
         if let Self::Release { inos } | Self::Hold { inos } = self {
             return Some(inos.clone());
         }

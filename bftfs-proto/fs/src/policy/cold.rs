@@ -16,10 +16,10 @@ use crate::sessions::delegation::holding_sessions;
 use super::PolicyOutput;
 
 /// The time between two warnings, in nanoseconds.
-pub(crate) const WARNING_NANOS: u64 = 2_000_000_000;
+pub const WARNING_NANOS: u64 = 2_000_000_000;
 /// Each warning, with the age up to which a block is then taken to be local, in nanoseconds. There
 /// are few, because replicas with different settings must send the same one.
-pub(crate) const WARNINGS: [(&[u8], u64); 2] =
+pub const WARNINGS: [(&[u8], u64); 2] =
     [(b"cold0", 4_000_000_000), (b"cold1", 8 * 60 * 1_000_000_000)];
 
 /// See the module.

@@ -38,11 +38,11 @@ use crate::sessions::ranges::{belongs, in_first};
 use crate::state::{Delegated, Reach, Reader, Writer, limit};
 
 /// The most numbers that one operation takes.
-pub(crate) const NUMBERS_AT_ONCE: u64 = 8;
+pub const NUMBERS_AT_ONCE: u64 = 8;
 /// Delegations of one session.
-pub(crate) const DELEGATIONS_MAX: u32 = if cfg!(test) { 3 } else { 64 };
+pub const DELEGATIONS_MAX: u32 = if cfg!(test) { 3 } else { 64 };
 /// The bytes that are set aside for each holder.
-pub(crate) const UNSENT_BYTES_MAX: u64 = limit(64 << 20, 256 << 10);
+pub const UNSENT_BYTES_MAX: u64 = limit(64 << 20, 256 << 10);
 /// The inodes that are set aside for each holder.
 pub(crate) const UNSENT_INODES_MAX: u64 = limit(8 << 10, 16);
 /// The most numbers that a holder may have used for files that it has not sent.
@@ -211,7 +211,7 @@ fn recall(
 }
 
 /// Sets the number of the next file, and returns the previous one.
-pub(crate) fn swap_next_number(tree: &mut Tree, next: u64) -> u64 {
+pub fn swap_next_number(tree: &mut Tree, next: u64) -> u64 {
     let superblock = Superblock::of(tree);
     layout::store(tree, SUPERBLOCK_KEY, &Superblock { next_number: next, ..superblock });
     superblock.next_number
@@ -515,7 +515,7 @@ impl Writer<'_> {
 }
 
 /// The inode of a directory as the replicas made it, from its attributes.
-pub(crate) fn new_top(attributes: &Attributes, parent: Ino) -> Inode {
+pub fn new_top(attributes: &Attributes, parent: Ino) -> Inode {
     let &Attributes { kind, uid, gid, nlink, atime, mtime, ctime, btime, .. } = attributes;
     let mode = attributes.mode | if attributes.has_xattrs { 0 } else { mark::BARE };
     Inode {

@@ -48,11 +48,12 @@ const LOCKED_MAX: usize = 64;
 const SIBLINGS_MAX: usize = 4 << 10;
 /// How long a directory stays with everybody after others wanted it, in nanoseconds. Longer than
 /// the pause after which they try again.
-pub(crate) const TURN_NANOS: u64 = 50_000_000;
+pub const TURN_NANOS: u64 = 50_000_000;
 /// The same if the last holder had it for less than [`USED_NANOS`], so that handovers cost more
 /// than they save, or took longer than [`RETURN_NANOS`] to return it.
 const CALM_NANOS: u64 = 5_000_000_000;
-pub(crate) const USED_NANOS: u64 = 250_000_000;
+/// A delegation that was held for less has not paid for its handover.
+pub const USED_NANOS: u64 = 250_000_000;
 const USED_NANOS_AT_LEVEL_1: u64 = 20_000_000;
 const RETURN_NANOS: u64 = 500_000_000;
 

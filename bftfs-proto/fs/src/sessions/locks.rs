@@ -45,9 +45,9 @@ const GRANT_ROUNDS_MAX: usize = 4;
 
 /// The locks of one file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct FileLocks {
+pub struct FileLocks {
     /// Sorted.
-    pub(crate) held: Vec<Claim>,
+    pub held: Vec<Claim>,
     /// In order of arrival.
     pub(crate) waiting: Vec<Claim>,
     /// The users of the owners, except root.

@@ -52,14 +52,14 @@ pub(crate) fn belongs(tree: &Tree, (top, last): (Ino, Ino), ino: Ino) -> bool {
 }
 
 /// The last number that a home can give, by the last of its first range and its next one.
-pub(crate) fn end(tree: &Tree, last: Ino, next: u64) -> u64 {
+pub fn end(tree: &Tree, last: Ino, next: u64) -> u64 {
     let newest = (next > last.0).then(|| later(tree, Ino(next))).flatten();
     newest.map_or(last, |(end, _)| end).0
 }
 
 /// The first and last numbers of all ranges of a home, in ascending order.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Ranges(pub(crate) Vec<(Ino, Ino)>);
+pub struct Ranges(pub Vec<(Ino, Ino)>);
 
 impl Ranges {
     /// Those of the home with this first range and next number.
@@ -71,11 +71,13 @@ impl Ranges {
         Self(all)
     }
 
-    pub(crate) fn top(&self) -> Ino {
+    /// The root of the delegation.
+    pub fn top(&self) -> Ino {
         self.0[0].0
     }
 
-    pub(crate) fn contains(&self, ino: Ino) -> bool {
+    /// Whether a file belongs to the delegation.
+    pub fn contains(&self, ino: Ino) -> bool {
         self.0.iter().any(|&(first, last)| first <= ino && ino <= last)
     }
 
@@ -102,7 +104,7 @@ impl Ranges {
     }
 
     /// Stores the later ones.
-    pub(crate) fn store(&self, tree: &mut Tree) {
+    pub fn store(&self, tree: &mut Tree) {
         for (&(_, before), &(first, last)) in self.0.iter().zip(&self.0[1..]) {
             layout::store(tree, &key(last), &Later { first, top: self.top(), before });
         }

@@ -17,25 +17,25 @@ use crate::state::Reader;
 /// Bytes of records in one answer. The largest record is a block.
 const RECORDS_BYTES: usize = 900 << 10;
 /// The blocks that never fill an answer.
-pub(crate) const ANSWER_BLOCKS: u64 = 28;
+pub const ANSWER_BLOCKS: u64 = 28;
 /// Tables that a holder copies. Their keys begin with the number of a file.
 const TABLES: [u8; 5] = [table::INODE, table::DENTRY, table::SLOT, table::TARGET, table::XATTR];
 
 /// A record and its key.
-pub(crate) type Record = (Vec<u8>, Vec<u8>);
+pub type Record = (Vec<u8>, Vec<u8>);
 
 fn record_bytes((key, value): &Record) -> usize {
     key.len() + value.len() + 8
 }
 
 /// The key after which to ask for more, unless these records are the last.
-pub(crate) fn continuation(records: &[Record]) -> Option<Bytes> {
+pub fn continuation(records: &[Record]) -> Option<Bytes> {
     let is_full = records.iter().map(record_bytes).sum::<usize>() >= RECORDS_BYTES;
     records.last().filter(|_| is_full).map(|(key, _)| Bytes::copy_from_slice(key))
 }
 
 /// Decodes what [`Reader::records`] returns.
-pub(crate) fn decode_records(bytes: &[u8]) -> Option<Vec<Record>> {
+pub fn decode_records(bytes: &[u8]) -> Option<Vec<Record>> {
     // Serde would fill a vector byte by byte.
     let records: Vec<(&[u8], &[u8])> = postcard::from_bytes(bytes).ok()?;
     Some(records.into_iter().map(|(key, value)| (key.into(), value.into())).collect())

@@ -17,8 +17,7 @@ mod turns;
 
 use std::collections::BTreeMap;
 
-use bftfs_fs::behind::{BehindSettings, Rescue};
-use bftfs_fs::client::{AnswerStore, FileClient, FileOutput};
+use bftfs_file_client::{AnswerStore, BehindSettings, FileClient, FileOutput, Rescue};
 use bftfs_fs::{
     Call, Credentials, DiskSpace, Errno, FileSystem, Ino, Operation, Outcome, ROOT, Response,
     Touch, encode_outcome, nudged_delegation,
@@ -481,5 +480,5 @@ fn without_room_for_what_is_not_sent_there_are_no_delegations() {
     world.host = Host::with(FileSystem::new(64 << 20, 1 << 20));
     let top = world.make(0, mkdir(ROOT, "top", 0o755));
     world.make(0, create(top, "file", 0o644));
-    assert_eq!(world.mounts[0].client.status(), bftfs_fs::behind::BehindStatus::default());
+    assert_eq!(world.mounts[0].client.status(), bftfs_file_client::BehindStatus::default());
 }

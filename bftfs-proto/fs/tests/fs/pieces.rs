@@ -2,8 +2,7 @@
 
 use std::cell::RefCell;
 
-use bftfs_fs::behind::BehindSettings;
-use bftfs_fs::client::{AnswerStore, FileClient, FileOutput};
+use bftfs_file_client::{AnswerStore, BehindSettings, FileClient, FileOutput};
 use bftfs_fs::{
     Call, Credentials, Errno, Ino, Operation, Outcome, READ_BYTES_MAX, ROOT, Response, Touch,
     decode_outcome,

@@ -1,6 +1,6 @@
 //! The calls of programs on mounts.
 
-use bftfs_fs::behind::BehindSettings;
+use bftfs_file_client::BehindSettings;
 use bftfs_fs::policy::SILENCE_NANOS_MAX;
 use bftfs_fs::{Operation, Outcome};
 use bftfs_proto::client::Failure;

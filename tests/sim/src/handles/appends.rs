@@ -2,7 +2,7 @@
 
 use std::cell::RefCell;
 
-use bftfs_fs::client::FileCall;
+use bftfs_file_client::FileCall;
 use bftfs_fs::{Errno, Ino, ROOT, Touch};
 
 use crate::coverage::Case;

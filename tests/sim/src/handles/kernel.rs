@@ -3,7 +3,7 @@
 use std::collections::btree_map::OccupiedEntry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use bftfs_fs::client::{FileCall, OpenId, ReadPolicy};
+use bftfs_file_client::{FileCall, OpenId, ReadPolicy};
 use bftfs_fs::{Ino, LockQuestion, Outcome};
 use bftfs_proto::client::Failure;
 use fastrand::Rng;

@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
-use bftfs_fs::client::FileCall;
+use bftfs_file_client::FileCall;
 use bftfs_fs::{Errno, Ino, Lock, LockClass, LockKind, ROOT};
 
 use crate::coverage::Case;

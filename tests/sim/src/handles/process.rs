@@ -5,7 +5,7 @@ use std::future::poll_fn;
 use std::ops::Range;
 use std::task::Poll;
 
-use bftfs_fs::client::{FileCall, OpenId};
+use bftfs_file_client::{FileCall, OpenId};
 use bftfs_fs::{
     Attributes, Call, Credentials, DirectoryEntry, Errno, Ino, Operation, Response, Touch, access,
 };

@@ -11,7 +11,7 @@ use std::future::poll_fn;
 use std::ops::Range;
 use std::pin::pin;
 
-use bftfs_fs::client::FileCall;
+use bftfs_file_client::FileCall;
 use bftfs_fs::{Errno, Lock, LockClass, LockKind, ROOT, Touch};
 use bftfs_proto::config::SESSION_NANOS;
 

@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use bftfs_fs::behind::BehindSettings;
-use bftfs_fs::client::{FileCall, FileClient, ReadPolicy};
+use bftfs_file_client::{BehindSettings, FileCall, FileClient, ReadPolicy};
 use bftfs_fs::{Ino, Logged, Operation, Outcome, ROOT, Response, decode_outcome};
 use bftfs_proto::auth::Signer;
 use bftfs_proto::client::{Client, ClientEvent, ClientInput, ClientOutput, Failure, How};

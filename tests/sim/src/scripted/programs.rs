@@ -1,7 +1,6 @@
 //! Mounts with a file client and the default options, and the calls of their programs.
 
-use bftfs_fs::behind::BehindSettings;
-use bftfs_fs::client::{FileCall, OpenId};
+use bftfs_file_client::{BehindSettings, FileCall, OpenId};
 use bftfs_fs::{Call, Credentials, Ino, Lock, LockClass, LockKind, Operation, Outcome, Response};
 use bytes::Bytes;
 

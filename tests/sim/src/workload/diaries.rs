@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bftfs_fs::behind::BehindSettings;
+use bftfs_file_client::BehindSettings;
 use bftfs_fs::{
     Attributes, Call, Credentials, Errno, FileSystem, FileType, Ino, Operation, Outcome, ROOT,
     RegisteredClient, Response, Touch, decode_outcome, registry,

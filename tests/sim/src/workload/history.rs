@@ -4,7 +4,7 @@
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 
-use bftfs_fs::behind::BehindSettings;
+use bftfs_file_client::BehindSettings;
 use bftfs_fs::history::{EVERY_SECS_MIN, HistoryChange};
 use bftfs_fs::{
     Allocation, Errno, FileSystem, FileType, Ino, Operation, ROOT, RenameMode, Response,

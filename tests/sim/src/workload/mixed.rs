@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bftfs_fs::behind::BehindSettings;
+use bftfs_file_client::BehindSettings;
 use bftfs_fs::{
     Call, Credentials, Errno, FileSystem, Operation, RegisteredClient, Response, Rule,
     decode_outcome, registry,

@@ -1,7 +1,6 @@
 //! Mounts that write behind: a file client between the workload and their clients.
 
-use bftfs_fs::behind::BehindStatus;
-use bftfs_fs::client::FileClient;
+use bftfs_file_client::{BehindStatus, FileClient};
 use bftfs_fs::{Call, Operation, ROOT, encode_outcome};
 use bftfs_proto::client::{ClientInput, How};
 use bftfs_proto::types::{Mono, Now};

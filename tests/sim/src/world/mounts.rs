@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use bftfs_fs::client::FileClient;
+use bftfs_file_client::FileClient;
 use bftfs_fs::{Response, encode_outcome};
 use bftfs_proto::auth::Signer;
 use bftfs_proto::client::Client;

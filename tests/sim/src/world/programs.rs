@@ -3,9 +3,8 @@
 use std::sync::Arc;
 
 use bftfs_adversary::Role;
+use bftfs_file_client::{BehindSettings, FileClient};
 use bftfs_fs::FileSystem;
-use bftfs_fs::behind::BehindSettings;
-use bftfs_fs::client::FileClient;
 use bftfs_proto::client::{Client, ClientInput};
 use bftfs_proto::config::{
     self, BATCH_BYTES_MAX, BULK_BYTES, CHECKPOINT_INTERVAL_SEQS, Cluster, LEASE_NANOS,

@@ -49,7 +49,7 @@ fn a_seed_with_handles_repeats_its_run() {
 #[cfg(feature = "faults")]
 #[test]
 fn each_fault_of_the_file_client_is_found() {
-    use bftfs_fs::client::FileFault;
+    use bftfs_file_client::FileFault;
 
     /// The rarest faults take some hundred seeds.
     const SEEDS: u64 = 10 * SEEDS_MAX;

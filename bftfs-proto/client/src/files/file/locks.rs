@@ -3,7 +3,7 @@
 use std::ops::{Bound, RangeBounds};
 use std::time::Duration;
 
-use bftfs_fs::client::FileCall;
+use bftfs_file_client::FileCall;
 use bftfs_fs::{Errno, Lock, LockClass, LockKind};
 
 use super::{Cause, File, FileError, OFFSET_MAX};

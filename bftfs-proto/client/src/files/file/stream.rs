@@ -2,8 +2,8 @@
 
 use std::io::{self, Read, Seek, SeekFrom, Write};
 
+use bftfs_file_client::write_bytes_max;
 use bftfs_fs::Errno;
-use bftfs_fs::behind::write_bytes_max;
 
 use super::{File, check_offset};
 

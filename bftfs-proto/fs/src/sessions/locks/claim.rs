@@ -41,7 +41,7 @@ impl TryFrom<u8> for Sort {
 
 /// A lock that is held or waited for. Sorted by its start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) struct Claim {
+pub struct Claim {
     pub(crate) start: u64,
     pub(crate) end: u64,
     pub(super) sort: Sort,

@@ -28,7 +28,7 @@ use crate::state::{Reader, Writer};
 
 /// The most locks that a mount keeps itself. The replicas take so many back whatever their own
 /// limits are, and give no custody to a session that has more.
-pub(crate) const CUSTODY_LOCKS_MAX: usize = if cfg!(test) { 4 } else { 512 };
+pub const CUSTODY_LOCKS_MAX: usize = if cfg!(test) { 4 } else { 512 };
 /// Custodies of one session.
 const CUSTODIES_MAX: usize = 8;
 /// More than the encoding of one lock takes, in bytes.
@@ -46,19 +46,21 @@ pub(crate) struct Custody {
 
 /// The locks of one session, by file. None is waited for.
 #[derive(Debug, Default)]
-pub(crate) struct LockTable(BTreeMap<Ino, FileLocks>);
+pub struct LockTable(BTreeMap<Ino, FileLocks>);
 
 impl LockTable {
     /// The number of locks.
-    pub(crate) fn len(&self) -> usize {
+    pub fn len(&self) -> usize {
         self.0.values().map(FileLocks::len).sum()
     }
 
-    pub(crate) fn get(&self, ino: Ino) -> FileLocks {
+    /// The locks of a file.
+    pub fn get(&self, ino: Ino) -> FileLocks {
         self.0.get(&ino).cloned().unwrap_or_default()
     }
 
-    pub(crate) fn set(&mut self, ino: Ino, locks: FileLocks) {
+    /// Replaces them.
+    pub fn set(&mut self, ino: Ino, locks: FileLocks) {
         if locks.held.is_empty() {
             self.0.remove(&ino);
         } else {
@@ -67,7 +69,7 @@ impl LockTable {
     }
 
     /// Each lock with its file and its user.
-    pub(crate) fn encode(&self) -> Bytes {
+    pub fn encode(&self) -> Bytes {
         let mut all = Vec::new();
         for (ino, FileLocks { held, users, .. }) in &self.0 {
             all.extend(held.iter().map(|it| (ino, it, users.get(&it.owner).unwrap_or(&0))));
@@ -97,7 +99,7 @@ impl LockTable {
     }
 
     /// Decodes what [`Writer::take_custody`] returns: the files, and their locks.
-    pub(crate) fn taken(bytes: &[u8], session: SessionId) -> Option<(RangeInclusive<Ino>, Self)> {
+    pub fn taken(bytes: &[u8], session: SessionId) -> Option<(RangeInclusive<Ino>, Self)> {
         let ((first, last), locks) = postcard::take_from_bytes(bytes).ok()?;
         Some((first..=last, Self::decode(locks, &(first..=last), session)?))
     }
@@ -105,7 +107,7 @@ impl LockTable {
 
 impl FileLocks {
     /// Has `execute` find these locks of a file in a tree that has none, and takes them out again.
-    pub(crate) fn lend(
+    pub fn lend(
         &mut self,
         tree: &mut Tree,
         (ino, session): (Ino, SessionId),

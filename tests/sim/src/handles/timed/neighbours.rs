@@ -3,7 +3,7 @@
 
 use std::cell::{Cell, RefCell};
 
-use bftfs_fs::client::FileCall;
+use bftfs_file_client::FileCall;
 use bftfs_fs::{Errno, Operation, ROOT, RegisteredClient, Rule};
 use bftfs_proto::auth::PublicKey;
 use bftfs_proto::types::ClientId;

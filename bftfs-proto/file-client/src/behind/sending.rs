@@ -1,0 +1,169 @@
+//! Sends the log, returns delegations with it, and follows the answers.
+
+use alloc::vec::Vec;
+
+use bftfs_fs::internals::DELEGATIONS_MAX;
+use bftfs_fs::{Ino, Response};
+use bftfs_proto::client::{Failure, How};
+use bytes::Bytes;
+
+use super::answers::outcome_of;
+use super::held::Held;
+use super::log::Sent;
+use super::{CachedRead, Request, WriteBehind, home_of};
+
+impl WriteBehind {
+    /// Sends the parts of the log that are due, and returns delegations and custodies.
+    pub(crate) fn send_log(&mut self) {
+        self.send_custodies();
+        while self.is_log_ready() {
+            let (held, strays) = (&self.held, self.strays.iter().flatten().copied());
+            let returned = |position| {
+                let done = held.values().filter(|held| held.is_returning && held.until <= position);
+                done.map(Held::top).chain(strays).take(DELEGATIONS_MAX as usize).collect()
+            };
+            // Programs may know numbers of files in a stray that the replicas never saw.
+            let has_losses = |top| home_of(held, top).is_none() && self.terms.has_budget();
+            let number = |top: Ino| Ino(top.0 + u64::from(has_losses(top)));
+            let (sent, operation) = self.log.send(returned, number);
+            self.send(Request::Log(sent), operation, How::Ordered);
+        }
+    }
+
+    fn is_log_ready(&self) -> bool {
+        let is_due = self.log.due(&self.settings).is_some_and(|due| due <= self.now)
+            || self.held.values().any(|held| held.is_returning)
+            || self.strays.as_ref().is_some_and(|strays| !strays.is_empty());
+        self.log.is_ready(self.pace.window(self.now), is_due)
+    }
+
+    pub(super) fn on_log(
+        &mut self,
+        sent: Sent,
+        result: Result<Bytes, Failure>,
+        known: CachedRead<'_>,
+    ) {
+        self.log.add_answer(sent, result);
+        while let Some((sent, result)) = self.log.next_answer() {
+            self.on_oldest_log(&sent, &result, known);
+        }
+    }
+
+    fn on_oldest_log(
+        &mut self,
+        sent: &Sent,
+        result: &Result<Bytes, Failure>,
+        known: CachedRead<'_>,
+    ) {
+        // A mount that leaves does not insist on returns: the end of its session brings them.
+        let insists = self.settings.delegates || !self.log.is_empty();
+        if insists && matches!(result, Err(Failure::Deadline | Failure::ResultLost)) {
+            return self.log.unanswered(sent);
+        }
+        let Some(Ok(Response::Replayed { executed, refused, is_short })) = outcome_of(result)
+        else {
+            // The client sends it again when its access is restored.
+            self.terms.is_barred |= *result == Err(Failure::Refused) && !self.log.is_empty();
+            return self.lose_all(known);
+        };
+        // The replicas accept nothing after the first change that they refuse.
+        let accepted = match refused {
+            0 => executed,
+            _ => executed.min(sent.end).saturating_sub(refused.into()),
+        };
+        let doubtful = self.log.unheard(accepted);
+        if doubtful > 0 {
+            self.note_losses(doubtful);
+        }
+        let before = self.log.first();
+        self.log.confirm(sent, accepted, self.now);
+        if self.log.first() > before {
+            self.pace.moved = self.now;
+        }
+        self.settle();
+        if refused > 0 {
+            return self.lose_all(known);
+        }
+        if is_short {
+            self.terms.short_at = Some(self.now);
+        }
+        if is_short || doubtful > 0 {
+            self.give_all_back();
+        }
+        // Otherwise the rest is sent again: an earlier log is missing.
+        if executed >= sent.end {
+            sent.returned.iter().for_each(|top| self.on_returned(*top, known));
+        }
+        self.ages.confirmed(self.now, !self.held.is_empty());
+        self.drop_blocks();
+        let blocked = core::mem::take(&mut self.blocked);
+        blocked.into_iter().for_each(|submission| self.again(submission, known));
+    }
+
+    fn on_returned(&mut self, top: Ino, known: CachedRead<'_>) {
+        if let Some(strays) = &mut self.strays {
+            strays.remove(&top);
+        }
+        // A stray may have become known meanwhile.
+        let is_done = |last: &Ino| {
+            let held = self.held.get(last);
+            held.is_some_and(|held| held.is_returning && held.until <= self.log.first())
+        };
+        let held = self.home_of(top).filter(is_done).and_then(|last| self.held.remove(&last));
+        let waiting = held.into_iter().flat_map(|held| held.waiting);
+        waiting.for_each(|submission| self.again(submission, known));
+    }
+
+    pub(super) fn give_back(&mut self, last: Ino) {
+        self.custodies.give_back(last);
+        self.held.get_mut(&last).into_iter().for_each(|held| held.is_returning = true);
+        self.log.hurry();
+    }
+
+    pub(super) fn give_all_back(&mut self) {
+        self.custodies.give_all_back();
+        self.held.values_mut().for_each(|held| held.is_returning = true);
+        self.log.hurry();
+    }
+
+    /// A session holds only so many delegations. Before it has them all, returns those that were
+    /// not used for the longest time, if that is at least `idle` nanoseconds.
+    pub(super) fn make_way(&mut self, idle: u64) {
+        let (most, spare) = (DELEGATIONS_MAX as usize, DELEGATIONS_MAX as usize / 8);
+        let kept = self.held.iter().filter(|(_, held)| !held.is_returning);
+        if kept.clone().count() <= most - spare {
+            return;
+        }
+        let mut kept: Vec<_> = kept.map(|(last, held)| (held.used, *last)).collect();
+        kept.sort_unstable();
+        for (used, last) in kept.into_iter().take(spare) {
+            if used.after(idle) <= self.now {
+                self.give_back(last);
+            }
+        }
+    }
+
+    /// Drops blocks, and then returns the largest delegations, while the files take too much
+    /// memory.
+    pub(super) fn make_room(&mut self) {
+        if self.held.values().map(Held::bytes).sum::<u64>() <= self.settings.bytes_max {
+            return;
+        }
+        self.drop_blocks();
+        let kept = self.held.iter().filter(|(_, held)| !held.is_returning);
+        let sizes = kept.map(|(last, held)| (held.bytes(), *last));
+        let mut bytes: u64 = sizes.clone().map(|(bytes, _)| bytes).sum();
+        if bytes <= self.settings.bytes_max {
+            return;
+        }
+        let mut sizes: Vec<(u64, Ino)> = sizes.collect();
+        sizes.sort_unstable();
+        while bytes > self.settings.bytes_max
+            && let Some((largest, last)) = sizes.pop()
+        {
+            bytes -= largest;
+            self.give_back(last);
+        }
+        self.wish.refused(self.now);
+    }
+}

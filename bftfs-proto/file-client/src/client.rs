@@ -1,0 +1,352 @@
+//! The file client: open files, locks and the session, above delegation, cache and replicas.
+//!
+//! A [`FileClient`] is stepped like the core's client, which is below it: inputs go in, outputs
+//! come out. That client carries requests to the replicas and keeps the cache, because its leases
+//! come with their replies. Mounts, programs and the simulator all drive this one.
+//!
+//! [`FileClient::start`] takes the calls of programs. [`FileClient::submit`] takes single
+//! operations, which pass by the rules of open files and locks.
+
+mod calls;
+mod faults;
+mod session;
+mod sources;
+
+use alloc::vec::Vec;
+
+use bftfs_fs::{Attributes, Call, Credentials, Ino, LockQuestion, Outcome, nudged_delegation};
+use bftfs_proto::client::{ClientEvent, Failure, How};
+use bftfs_proto::types::{Mono, Now};
+use bytes::Bytes;
+
+use crate::behind::output::FileOutput;
+use crate::behind::{BehindSettings, BehindStatus, Rescue, WriteBehind};
+
+pub use self::calls::{FileCall, Notice, OpenId, ReadPolicy, UNKNOWN_GROUPS};
+#[cfg(feature = "faults")]
+pub use self::faults::FileFault;
+pub use self::session::{is_of_snapshots, lists_snapshots};
+pub use self::sources::AnswerStore;
+
+use self::session::{Session, Step};
+use self::sources::Cache;
+
+/// See the module.
+#[derive(Debug)]
+pub struct FileClient {
+    session: Session,
+    pub(crate) behind: WriteBehind,
+}
+
+impl FileClient {
+    /// A client without delegations.
+    #[must_use]
+    pub fn new(settings: BehindSettings) -> Self {
+        Self { session: Session::default(), behind: WriteBehind::new(settings) }
+    }
+
+    /// Has it violate a rule, for tests of checkers.
+    #[cfg(feature = "faults")]
+    #[must_use]
+    pub fn breaking(mut self, fault: Option<FileFault>) -> Self {
+        self.session.fault = fault;
+        self.behind.custodies.forgets = fault == Some(FileFault::ForgetLocalLocks);
+        self.behind.appends.are_overtaken = fault == Some(FileFault::OvertakeAppends);
+        self.behind.appends.fills_gaps = fault == Some(FileFault::FillGaps);
+        self
+    }
+
+    /// From now on, the calls of [`Self::start`] find the snapshots of each live directory under
+    /// this `name` in it. That hides a real entry, which can then be neither made nor removed.
+    /// Their files have [numbers](is_of_snapshots) that only these calls understand. A change of
+    /// one gives EROFS, every lock is granted, and a read of a removed snapshot gives ESTALE.
+    pub fn show_snapshots(&mut self, name: Bytes) {
+        self.session.snapshots.directory = Some(name);
+    }
+
+    /// Has the calls of [`Self::start`] find the files of one snapshot in place of the live ones,
+    /// under the same inode numbers. Use it before any file is open.
+    pub fn show_only_snapshot(&mut self, snapshot: u64) {
+        self.session.snapshots.show_only(snapshot);
+    }
+
+    /// As [`is_of_snapshots`], but true of all files after [`Self::show_only_snapshot`].
+    #[must_use]
+    pub fn is_in_snapshot(&self, ino: Ino) -> bool {
+        self.session.snapshots.has(ino)
+    }
+
+    /// From now on, a [`FileCall::Change`] that writes at the end of an undelegated file ends at
+    /// once, with the attributes that it is expected to leave. This client's other calls on the
+    /// file wait for it, as do a sync of the root and the release of locks that it held then. A
+    /// refusal is a write-back error. It fails the next write with `append` through each handle,
+    /// or two if the first may be a piece of a larger one. After a loss, the appends to each open
+    /// file wait for the replicas until one succeeds.
+    pub fn enable_async_append(&mut self) {
+        self.behind.appends.is_on = true;
+    }
+
+    /// The same for writes at any offset, without `append`, to a file that this client makes
+    /// outside delegated and retained directories, until its last close. They are sent when a call
+    /// waits for them, or after [`BehindSettings::commit_nanos`]. Reads do not wait. For
+    /// `stale_nanos` after the creation, reads may lack what other clients have written.
+    pub fn enable_async_write(&mut self, stale_nanos: u64) {
+        self.behind.appends.batching = Some(stale_nanos);
+    }
+
+    /// Whether [`Self::enable_async_write`] is in force.
+    #[must_use]
+    pub fn has_async_write(&self) -> bool {
+        self.behind.appends.batching.is_some()
+    }
+
+    /// If the last queued write that the replicas executed was the last to this file, returns once
+    /// the attributes that it left, and its bytes if they begin the file. For a driver that keeps
+    /// copies. Only with [`Self::enable_async_write`].
+    pub fn take_written(&mut self, ino: Ino) -> Option<(Attributes, Option<Vec<u8>>)> {
+        let appends = &mut self.behind.appends;
+        appends.last.take_if(|(left, _)| left.ino == ino).filter(|_| !appends.has(ino))
+    }
+
+    /// Exempts a handle from [`Self::enable_async_append`] and [`Self::enable_async_write`].
+    pub fn disable_async_append(&mut self, open: OpenId) {
+        self.session.disable_async_append(open);
+    }
+
+    /// Whether [`Self::enable_async_append`] is in force.
+    #[must_use]
+    pub fn has_async_append(&self) -> bool {
+        self.behind.appends.is_on
+    }
+
+    fn step<'a>(&'a mut self, now: Mono, cache: &'a dyn Cache, input: impl FnOnce(&mut Step<'a>)) {
+        let mut step = Step::new(&mut self.session, &mut self.behind, now, cache);
+        input(&mut step);
+        step.finish();
+    }
+
+    /// Begins a call. One [`FileOutput::Complete`] with this ticket follows. A driver that uses
+    /// this gives no ticket twice, and none from 2^63 on.
+    pub fn start(
+        &mut self,
+        now: Now,
+        ticket: u64,
+        (call, policy): (FileCall, ReadPolicy),
+        cache: &impl AnswerStore,
+    ) {
+        self.behind.set_clock(now);
+        self.session.set_clock(now);
+        self.step(now.mono, cache, |step| step.start(ticket, call, policy));
+    }
+
+    /// Ends a call early, because its process was killed or its wait for a lock is interrupted.
+    /// What was sent may still be executed. Unlocks and renewals go on.
+    pub fn cancel(&mut self, now: Mono, ticket: u64, cache: &impl AnswerStore) {
+        self.step(now, cache, |step| step.cancel(ticket));
+    }
+
+    /// Closes a handle. Its locks, and a file without a name, are released in the background: the
+    /// file a second later if it `is_sought`, because a thread has just looked it up.
+    pub fn close(&mut self, now: Mono, open: OpenId, is_sought: bool, cache: &impl AnswerStore) {
+        self.step(now, cache, |step| step.close(open, is_sought));
+    }
+
+    /// Releases such files at once, unless they are still sought. A statfs waits for them.
+    pub fn hasten_releases(
+        &mut self,
+        now: Mono,
+        is_sought: impl Fn(Ino) -> bool,
+        cache: &impl AnswerStore,
+    ) {
+        self.step(now, cache, |step| step.hasten_releases(&is_sought));
+    }
+
+    /// The answer to a [`Notice::Drain`].
+    pub fn drained(&mut self, now: Mono, question: LockQuestion, cache: &impl AnswerStore) {
+        self.step(now, cache, |step| step.drained(question));
+    }
+
+    /// Ends what [`FileCall::Renew`] began.
+    pub fn stop_renewal(&mut self) {
+        self.session.stop_renewal();
+    }
+
+    /// Whether locks of a handle's file were lost with the session since it was opened.
+    #[must_use]
+    pub fn has_lost_locks(&self, open: OpenId) -> bool {
+        self.session.has_lost_locks(open)
+    }
+
+    /// The number of files that are open, without directories.
+    #[must_use]
+    pub fn open_files(&self) -> usize {
+        self.session.open_files()
+    }
+
+    /// The next notice. Drain to `None` after each input.
+    pub fn poll_notice(&mut self) -> Option<Notice> {
+        self.session.notices.pop_front()
+    }
+
+    /// Returns the outcome of an operation if a delegation or the cache has it. Otherwise a
+    /// [`FileOutput::Complete`] with this ticket follows.
+    pub fn submit(
+        &mut self,
+        now: Now,
+        ticket: u64,
+        (call, how): (Call, How),
+        cache: &impl AnswerStore,
+    ) -> Option<Outcome> {
+        self.behind.set_clock(now);
+        sources::submit(&mut self.behind, now.mono, ticket, (call, how), cache)
+    }
+
+    /// The answer to a read that leaves atime alone, if the cache has it. For callers that would
+    /// otherwise submit a larger read.
+    pub fn cached_contents(
+        &self,
+        who: &Credentials,
+        (ino, offset, length): (Ino, u64, u32),
+        cache: &impl AnswerStore,
+    ) -> Option<Bytes> {
+        if self.owns(ino) || self.behind.appends.has(ino) {
+            return None;
+        }
+        cache.contents(who, None, (ino, offset, length))
+    }
+
+    /// The attributes of a directory as [`FileCall::Resolve`] gives them, if the cache has them
+    /// from an [`Open`](bftfs_fs::Operation::Open) of it.
+    pub fn cached_rights(
+        &self,
+        who: &Credentials,
+        directory: Ino,
+        cache: &impl AnswerStore,
+    ) -> Option<Attributes> {
+        cache.rights(who, directory).filter(|_| !self.owns(directory))
+    }
+
+    /// Whether a read of names or attributes needs no replicas.
+    pub fn knows(&self, call: &Call, cache: &impl AnswerStore) -> bool {
+        sources::knows(&self.behind, call, cache)
+    }
+
+    /// The result of a [`FileOutput::Send`].
+    pub fn answered(
+        &mut self,
+        now: Mono,
+        request: u64,
+        result: Result<Bytes, Failure>,
+        cache: &impl AnswerStore,
+    ) {
+        self.behind.answered(now, request, result, &|key| cache.lookup(key));
+        self.step(now, cache, Step::note_repeated);
+    }
+
+    /// An event of the client below.
+    pub fn handle(&mut self, now: Mono, event: &ClientEvent, cache: &impl AnswerStore) {
+        match event {
+            ClientEvent::Nudge(about) => {
+                self.behind.ages.nudged(about);
+                if let Some(top) = nudged_delegation(about) {
+                    self.behind.wanted(now, top);
+                }
+            }
+            ClientEvent::SessionLost => {
+                self.behind.session_lost(now, &|key| cache.lookup(key));
+                let void = self.behind.requests().filter(|request| self.is_void(*request));
+                let void: Vec<u64> = void.collect();
+                self.behind.outputs.extend(void.into_iter().map(FileOutput::Withdraw));
+            }
+            ClientEvent::Late(_) => {}
+        }
+        self.step(now, cache, |step| step.handle(event));
+    }
+
+    /// The time of [`Self::poll_timeout`] has come.
+    pub fn on_timeout(&mut self, now: Mono, cache: &impl AnswerStore) {
+        self.behind.on_timeout(now, &|key| cache.lookup(key));
+        self.step(now, cache, |step| step.on_timeout(now));
+    }
+
+    /// Ends a submitted operation as if its deadline had passed.
+    pub fn withdraw(&mut self, ticket: u64) {
+        self.behind.cancel(ticket);
+    }
+
+    /// See [`WriteBehind::flush`].
+    pub fn flush(&mut self, now: Mono, ticket: u64, ino: Ino) {
+        self.behind.flush(now, ticket, ino);
+    }
+
+    /// Sends all changes, returns all delegations, and asks for no more.
+    pub fn leave(&mut self, now: Mono) {
+        self.behind.leave(now);
+    }
+
+    /// A copy of what [`Self::abandon`] would lose now, for each delegated directory and for each
+    /// file with appends.
+    #[must_use]
+    pub fn unconfirmed(&self) -> Vec<Rescue> {
+        self.behind.unconfirmed()
+    }
+
+    /// Gives up everything that the replicas have not confirmed.
+    pub fn abandon(&mut self, now: Mono, cache: &impl AnswerStore) {
+        self.behind.abandon(now, &|key| cache.lookup(key));
+        self.step(now, cache, |_| {});
+    }
+
+    /// The next output, in order. Drain to `None` after each input.
+    pub fn poll_output(&mut self) -> Option<FileOutput> {
+        self.session.collect(&mut self.behind);
+        self.session.outputs.pop_front()
+    }
+
+    /// When [`Self::on_timeout`] is due.
+    #[must_use]
+    pub fn poll_timeout(&self) -> Option<Mono> {
+        self.behind.poll_timeout().into_iter().chain(self.session.poll_timeout()).min()
+    }
+
+    /// Whether this request has no result yet.
+    #[must_use]
+    pub fn is_under_way(&self, request: u64) -> bool {
+        self.behind.is_under_way(request)
+    }
+
+    /// Whether this request must be withdrawn because its session is lost. For drivers that may
+    /// carry out a [`FileOutput::Withdraw`] before its [`FileOutput::Send`].
+    #[must_use]
+    pub fn is_void(&self, request: u64) -> bool {
+        self.behind.is_void(request)
+    }
+
+    /// Whether a file is delegated to this client.
+    #[must_use]
+    pub fn owns(&self, ino: Ino) -> bool {
+        self.behind.owns(ino)
+    }
+
+    /// Whether a call that uses both files would end a delegation of this client.
+    #[must_use]
+    pub fn are_apart(&self, one: Ino, other: Ino) -> bool {
+        self.behind.home_of(one) != self.behind.home_of(other)
+    }
+
+    /// See [`WriteBehind::tell_lost`].
+    pub fn tell_lost(&mut self, ino: Ino) -> bool {
+        self.behind.tell_lost(ino)
+    }
+
+    /// See [`WriteBehind::losses`].
+    pub fn losses(&mut self, ino: Ino) -> u64 {
+        self.behind.losses(ino)
+    }
+
+    /// The status for operators.
+    #[must_use]
+    pub fn status(&self) -> BehindStatus {
+        self.behind.status()
+    }
+}
