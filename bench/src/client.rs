@@ -4,10 +4,9 @@ use std::fmt::Debug;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
-use bftfs_client::{Connection, undelegated};
+use bftfs_client::{ClientHandle, ClientSettings, Connection};
 use bftfs_fs::history::History;
 use bftfs_fs::{Call, Credentials, Ino, Operation, Response};
-use bftfs_net::ClientHandle;
 use bftfs_proto::client::How;
 
 use crate::deployment::Deployment;
@@ -35,10 +34,11 @@ impl Client {
     /// The same as another client. The administrator's name is `admin`.
     pub(crate) fn connect_as(deployment: &Deployment, name: &str) -> Result<Self> {
         let [file, certificate, key] = deployment.cluster.client_files(name);
-        let handle = ClientHandle::spawn(&file, &certificate, &key)?;
-        let readiness = handle.ready_blocking(DEADLINE);
+        let handle =
+            ClientHandle::spawn_with(&file, &certificate, &key, ClientSettings::direct(DEADLINE))?;
+        let readiness = handle.ready(DEADLINE);
         ensure!(readiness.is_ready(), "{readiness}");
-        Ok(Self { connection: Connection::new(&handle, DEADLINE, undelegated(DEADLINE)), handle })
+        Ok(Self { connection: handle.connection(), handle })
     }
 
     /// Executes an ordered null operation.

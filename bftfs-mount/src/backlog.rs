@@ -9,7 +9,7 @@ use tracing::error;
 
 use crate::fuse::Extent;
 use crate::rescue::{RescueStatus, Rescuer};
-use crate::session::{Backend, Connection};
+use crate::session::Connection;
 
 /// How often a wait says how far it is.
 pub(crate) const TICK: Duration = Duration::from_secs(1);
@@ -20,15 +20,15 @@ const NAMED_MAX: usize = 3;
 
 /// The unsent and the lost changes of a mount.
 #[derive(Debug)]
-pub(crate) struct Backlog<B> {
-    pub(crate) connection: Connection<B>,
+pub(crate) struct Backlog {
+    pub(crate) connection: Connection,
     pub(crate) rescuer: Rescuer,
     /// The extents of mapped files that could not be written at the end. Each is one change.
     lost_extents: AtomicU64,
 }
 
-impl<B: Backend> Backlog<B> {
-    pub(crate) fn new(connection: Connection<B>, rescuer: Rescuer) -> Self {
+impl Backlog {
+    pub(crate) fn new(connection: Connection, rescuer: Rescuer) -> Self {
         Self { connection, rescuer, lost_extents: AtomicU64::new(0) }
     }
 

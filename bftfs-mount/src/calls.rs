@@ -66,10 +66,9 @@ pub use policy::Policy;
 pub(crate) use wal::enters_index;
 
 use crate::ids::IdMap;
-use crate::session::client::Client;
 use crate::session::mapped::Mapped;
 use crate::session::wire::Answer;
-use crate::session::{Backend, Completion, Connection, Error, Session};
+use crate::session::{Completion, Connection, Error, Session};
 use attribute_cache::{AttributeCache, CacheAccess};
 use failures::FailureLog;
 use groups::Groups;
@@ -78,12 +77,12 @@ use known::Known;
 use lookups::Lookups;
 
 /// The file system of one cluster, seen through one mount. Clones share everything.
-pub struct Volume<C> {
-    inner: Arc<Inner<C>>,
+pub struct Volume {
+    inner: Arc<Inner>,
 }
 
-struct Inner<C> {
-    session: Session<C>,
+struct Inner {
+    session: Session,
     policy: Policy,
     groups: Groups,
     handles: Handles,
@@ -96,13 +95,13 @@ struct Inner<C> {
     failures: OnceLock<FailureLog>,
 }
 
-impl<C> Clone for Volume<C> {
+impl Clone for Volume {
     fn clone(&self) -> Self {
         Self { inner: Arc::clone(&self.inner) }
     }
 }
 
-impl<C> fmt::Debug for Volume<C> {
+impl fmt::Debug for Volume {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Volume")
             .field("policy", &self.inner.policy)
@@ -111,10 +110,10 @@ impl<C> fmt::Debug for Volume<C> {
     }
 }
 
-impl<C: Backend> Volume<C> {
+impl Volume {
     /// The file system of the cluster behind `connection`. A mode alone is a policy, too.
     #[must_use]
-    pub fn new(connection: Connection<C>, policy: impl Into<Policy>) -> Self {
+    pub fn new(connection: Connection, policy: impl Into<Policy>) -> Self {
         Self::with_actimeo(connection, policy.into(), Duration::ZERO, 0)
     }
 
@@ -122,7 +121,7 @@ impl<C: Backend> Volume<C> {
     /// the policy has no cache, contents take up to `cache_bytes`.
     #[must_use]
     pub fn with_actimeo(
-        connection: Connection<C>,
+        connection: Connection,
         policy: Policy,
         lifetime: Duration,
         cache_bytes: usize,
@@ -132,7 +131,7 @@ impl<C: Backend> Volume<C> {
 
     /// The same with a map of ids. It applies to requesters; the caller maps all other ids.
     pub(crate) fn with_ids(
-        connection: Connection<C>,
+        connection: Connection,
         policy: Policy,
         (lifetime, cache_bytes): (Duration, usize),
         ids: IdMap,
@@ -161,7 +160,7 @@ impl<C: Backend> Volume<C> {
 
     /// The session with the replicas.
     #[must_use]
-    pub fn session(&self) -> &Session<C> {
+    pub fn session(&self) -> &Session {
         &self.inner.session
     }
 
@@ -170,7 +169,7 @@ impl<C: Backend> Volume<C> {
     #[must_use]
     pub fn begin<T: 'static>(&self, process: Requester, call: Completion<T>) -> Completion<T> {
         self.inner.lookups.used(process);
-        self.client().watch(process.pid, &call);
+        self.session().watch(process.pid, &call);
         call
     }
 
@@ -188,29 +187,35 @@ impl<C: Backend> Volume<C> {
         &self.inner.mapped
     }
 
-    pub(crate) fn connection(&self) -> &Connection<C> {
-        &self.client().connection
-    }
-
-    fn client(&self) -> &Client<C> {
-        &self.inner.session.client
+    /// The way to the file client.
+    #[must_use]
+    pub fn connection(&self) -> &Connection {
+        &self.session().connection
     }
 
     /// Sends an operation on behalf of `process` and finishes `call` with the answer.
     fn ask<T: Answer>(&self, process: Requester, operation: Operation, call: Completion<T>) {
-        self.client().ask(self.credentials(process), operation, call, Completion::finish);
+        self.session().ask(self.credentials(process), operation, call, Completion::finish);
     }
 
     /// As [`in_removed`], for a read of `directory`. A removed snapshot must not look empty: a
     /// program that is copying it would report success.
     fn read_in(&self, directory: Ino, error: Error) -> Error {
-        if self.connection().is_in_snapshot(directory) { error } else { in_removed(error) }
+        if self.connection().files(|files| files.is_in_snapshot(directory)) {
+            error
+        } else {
+            in_removed(error)
+        }
     }
 
     /// The open file behind a handle. EIO if its locks were lost.
     fn usable(&self, handle: u64) -> Result<Arc<Handle>, Error> {
         let file = self.inner.handles.get(handle)?;
-        if self.connection().has_lost_locks(file.open) { Err(Error::IO) } else { Ok(file) }
+        if self.connection().files(|files| files.has_lost_locks(file.open)) {
+            Err(Error::IO)
+        } else {
+            Ok(file)
+        }
     }
 }
 

@@ -8,13 +8,11 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use bftfs_client::{Connection, await_level, undelegated};
+use bftfs_client::{ClientHandle, ClientSettings, Readiness, await_level};
 use bftfs_config::input::printable;
 use bftfs_config::{ClusterFile, Identity};
 use bftfs_fs::{Call, Credentials, Operation};
-use bftfs_net::ClientHandle;
 use bftfs_net::LinkFailure;
-use bftfs_net::client::Readiness;
 use bftfs_proto::client::How;
 use bftfs_proto::types::ReplicaId;
 use rustix::system::uname;
@@ -40,12 +38,17 @@ const OUTDATED: &str = "of the changes of replicas, and cannot be written. After
 pub fn run(cli: &Cli) -> anyhow::Result<bool> {
     let cluster = ClusterFile::load(&cli.cluster)?;
     let identity = Identity::load(&cli.cert, &cli.key)?;
-    let client = ClientHandle::spawn(&cli.cluster, &cli.cert, &cli.key)?;
-    let mut readiness = client.ready_blocking(PATIENCE);
+    let client = ClientHandle::spawn_with(
+        &cli.cluster,
+        &cli.cert,
+        &cli.key,
+        ClientSettings::direct(PATIENCE),
+    )?;
+    let mut readiness = client.ready(PATIENCE);
     let began = Instant::now();
     while readiness.is_ready() && !readiness.missing.is_empty() && began.elapsed() < PATIENCE {
         thread::sleep(REST);
-        readiness = client.ready_blocking(PATIENCE);
+        readiness = client.ready(PATIENCE);
     }
     replicas(&cluster, &readiness).lines().for_each(say);
     let days = identity.days_left().unwrap_or_default();
@@ -54,16 +57,15 @@ pub fn run(cli: &Cli) -> anyhow::Result<bool> {
     say(&format!("certificate  {} {valid}", cli.cert.display()));
     let call = Call { credentials: Credentials::default(), operation: Operation::Null };
     let start = Instant::now();
-    let answer = client.call_blocking(call.encode(), How::Ordered, PATIENCE);
+    let answer = client.call(call.encode(), How::Ordered, PATIENCE);
     let took = start.elapsed();
     let name = printable(&cluster.name);
     match &answer {
         Ok(_) => say(&format!("cluster      {name} agrees on a call in {took:.1?}")),
         Err(failure) => say(&format!("cluster      {name} does not answer: {failure}")),
     }
-    let connection = Connection::new(&client, PATIENCE, undelegated(PATIENCE));
     let may_mount = answer.is_ok()
-        && await_level(&connection, Duration::ZERO)
+        && await_level(&client.connection(), Duration::ZERO)
             .inspect_err(|why| say(&format!("level        {why}")))
             .is_ok();
     say(&format!("mount        {}", directory(&cli.mountpoint)));
@@ -78,7 +80,7 @@ pub fn run(cli: &Cli) -> anyhow::Result<bool> {
         say(&format!("warning      {} lacks {missed} {OUTDATED}", cli.cluster.display()));
     }
     // Otherwise the session expires.
-    let _closed = client.close_blocking();
+    let _closed = client.close();
     Ok(may_mount)
 }
 

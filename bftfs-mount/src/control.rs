@@ -24,7 +24,6 @@ use parking_lot::Mutex;
 
 use crate::backlog::Backlog;
 use crate::mount_table::Mounted;
-use crate::session::Backend;
 
 /// How all names begin.
 const PREFIX: &str = "bftfs-mount/";
@@ -103,27 +102,24 @@ impl Followers {
 pub(crate) struct Control(Arc<UnixListener>);
 
 impl Control {
-    pub(crate) fn open<B: Backend>(
+    pub(crate) fn open(
         mounted: &Mounted,
-        backlog: Arc<Backlog<B>>,
+        backlog: Arc<Backlog>,
         followers: Followers,
     ) -> io::Result<Self> {
         Self::listen(&mounted.device, mounted.uid, backlog, followers)
     }
 
     /// For a process whose mount is unmounted.
-    pub(crate) fn open_ending<B: Backend>(
-        backlog: Arc<Backlog<B>>,
-        followers: Followers,
-    ) -> io::Result<Self> {
+    pub(crate) fn open_ending(backlog: Arc<Backlog>, followers: Followers) -> io::Result<Self> {
         let owner = rustix::process::getuid().as_raw();
         Self::listen(&format!("process-{}", std::process::id()), owner, backlog, followers)
     }
 
-    fn listen<B: Backend>(
+    fn listen(
         name: &str,
         owner: u32,
-        backlog: Arc<Backlog<B>>,
+        backlog: Arc<Backlog>,
         followers: Followers,
     ) -> io::Result<Self> {
         let address = SocketAddr::from_abstract_name(format!("{PREFIX}{name}"))?;
@@ -162,7 +158,7 @@ impl Drop for Control {
     }
 }
 
-fn sync<B: Backend>(stream: UnixStream, backlog: &Backlog<B>, followers: &Followers) {
+fn sync(stream: UnixStream, backlog: &Backlog, followers: &Followers) {
     if stream.set_nonblocking(true).is_err() {
         return;
     }

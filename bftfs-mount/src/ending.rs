@@ -3,6 +3,7 @@
 use std::sync::mpsc::RecvTimeoutError;
 use std::time::{Duration, Instant};
 
+use bftfs_file_client::FileClient;
 use tracing::{error, info, warn};
 
 use crate::backlog::{Backlog, TICK};
@@ -10,7 +11,6 @@ use crate::calls::Volume;
 use crate::control::{Followers, News};
 use crate::mappings::Mappings;
 use crate::serve::Watch;
-use crate::session::Backend;
 use crate::stopping::{SILENCE_MAX, Stopping};
 
 /// How long the return of delegations may take. Otherwise they end with the session.
@@ -24,8 +24,8 @@ const LOGGED_PART: u32 = 5;
 
 /// A mount that is unmounted.
 #[derive(Debug)]
-pub(crate) struct Ending<'a, B> {
-    backlog: &'a Backlog<B>,
+pub(crate) struct Ending<'a> {
+    backlog: &'a Backlog,
     watch: &'a Watch,
     stopping: &'a Stopping,
     followers: &'a Followers,
@@ -34,9 +34,9 @@ pub(crate) struct Ending<'a, B> {
     is_wanted: bool,
 }
 
-impl<'a, B: Backend> Ending<'a, B> {
+impl<'a> Ending<'a> {
     pub(crate) fn begin(
-        backlog: &'a Backlog<B>,
+        backlog: &'a Backlog,
         watch: &'a Watch,
         stopping: &'a Stopping,
         followers: &'a Followers,
@@ -47,7 +47,7 @@ impl<'a, B: Backend> Ending<'a, B> {
     }
 
     /// Writes what mappings have changed. It comes first: a delegation may take it.
-    pub(crate) fn write(&mut self, mappings: &mut Mappings<'_>, volume: &Volume<impl Backend>) {
+    pub(crate) fn write(&mut self, mappings: &mut Mappings<'_>, volume: &Volume) {
         let mut shown = Instant::now();
         mappings.write(volume, || {
             if shown.elapsed() >= TICK {
@@ -79,7 +79,7 @@ impl<'a, B: Backend> Ending<'a, B> {
         } else if connection.leave(RETURN_TIMEOUT) {
             return;
         }
-        connection.abandon();
+        connection.step(FileClient::abandon);
         self.followers.tell(&News::Ending);
     }
 

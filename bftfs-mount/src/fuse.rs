@@ -30,7 +30,6 @@ use parking_lot::Mutex;
 use tracing::debug;
 
 use crate::calls::{Policy, Volume};
-use crate::session::Backend;
 use crate::stats::Stats;
 
 pub(crate) use kernel::Kernel;
@@ -67,8 +66,8 @@ const CAPABILITIES: [InitFlags; 8] = [
 ];
 
 /// A mounted volume.
-pub struct Fuse<C> {
-    volume: Volume<C>,
+pub struct Fuse {
+    volume: Volume,
     stats: Arc<Stats>,
     kernel: Kernel,
     interrupts: Interrupts,
@@ -77,18 +76,18 @@ pub struct Fuse<C> {
     ended: Mutex<Option<Box<dyn FnOnce() + Send + Sync>>>,
 }
 
-impl<C> fmt::Debug for Fuse<C> {
+impl fmt::Debug for Fuse {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Fuse").field("volume", &self.volume).finish_non_exhaustive()
     }
 }
 
-impl<C: Backend> Fuse<C> {
+impl Fuse {
     /// Serves `volume` and counts its calls in `stats`. Calls `ended` when the kernel has released
     /// the mount.
     #[must_use]
     pub fn new(
-        volume: Volume<C>,
+        volume: Volume,
         stats: Arc<Stats>,
         ended: impl FnOnce() + Send + Sync + 'static,
     ) -> Self {

@@ -7,7 +7,7 @@ use fuser::INodeNo;
 use crate::backlog::TICK;
 use crate::calls::{Volume, WriteTo};
 use crate::fuse::{Extent, Kernel};
-use crate::session::{Backend, Completion, Error};
+use crate::session::{Completion, Error};
 
 /// The last write-back of all mapped files.
 #[derive(Debug)]
@@ -20,7 +20,7 @@ pub(crate) struct Mappings<'a> {
 
 impl<'a> Mappings<'a> {
     /// Has the kernel write back. A program that uses such a mapping afterwards gets SIGBUS.
-    pub(crate) fn fetch(volume: &Volume<impl Backend>, kernel: &'a Kernel) -> Self {
+    pub(crate) fn fetch(volume: &Volume, kernel: &'a Kernel) -> Self {
         let (busy, fetching) = mpsc::channel();
         kernel.last_pages.begin();
         for ino in volume.mapped().all() {
@@ -32,11 +32,7 @@ impl<'a> Mappings<'a> {
 
     /// Writes the pages, until a write times out. `goes_on` is asked before each write and every
     /// [`TICK`].
-    pub(crate) fn write(
-        &mut self,
-        volume: &Volume<impl Backend>,
-        mut goes_on: impl FnMut() -> bool,
-    ) {
+    pub(crate) fn write(&mut self, volume: &Volume, mut goes_on: impl FnMut() -> bool) {
         wait(&self.fetching, &mut goes_on);
         while let Some(extent) = self.kernel.last_pages.take() {
             let (done, written) = mpsc::channel();
@@ -50,7 +46,7 @@ impl<'a> Mappings<'a> {
             }
             let result = wait(&written, &mut goes_on).unwrap_or(Err(Error::TIMEDOUT));
             // After a loss, such a write does not tell that it has failed.
-            if result.is_err() || volume.connection().losses(extent.ino) > 0 {
+            if result.is_err() || volume.connection().files(|files| files.losses(extent.ino)) > 0 {
                 self.failed.push(extent);
             }
             if result == Err(Error::TIMEDOUT) {

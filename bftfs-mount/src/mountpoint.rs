@@ -16,7 +16,7 @@ use crate::fuse::Fuse;
 use crate::mount_table;
 use crate::options::MountOptions;
 use crate::options::labels::Labels;
-use crate::session::{Backend, Mode};
+use crate::session::Mode;
 
 /// Why a directory cannot be a mount point, and what to do about it.
 #[derive(Debug, thiserror::Error)]
@@ -85,34 +85,34 @@ pub fn check(path: &Path) -> Result<PathBuf, MountPointError> {
 ///
 /// # Errors
 /// The error of the system or the message of `fusermount3`.
-pub fn mount<C: Backend>(
+pub fn mount(
     path: &Path,
     options: &MountOptions,
     mode: Mode,
-    serve: Fuse<C>,
-) -> io::Result<Session<Fuse<C>>> {
+    serve: Fuse,
+) -> io::Result<Session<Fuse>> {
     mount_labelled(path, (options, &Labels::default()), mode, serve)
 }
 
 /// The same with labels for SELinux.
-pub(crate) fn mount_labelled<C: Backend>(
+pub(crate) fn mount_labelled(
     path: &Path,
     options: (&MountOptions, &Labels),
     mode: Mode,
-    serve: Fuse<C>,
-) -> io::Result<Session<Fuse<C>>> {
+    serve: Fuse,
+) -> io::Result<Session<Fuse>> {
     let kernel = serve.kernel();
     let session = open_session(path, options, mode, serve)?;
     kernel.mounted(path, session.notifier());
     Ok(session)
 }
 
-fn open_session<C: Backend>(
+fn open_session(
     path: &Path,
     (options, labels): (&MountOptions, &Labels),
     mode: Mode,
-    serve: Fuse<C>,
-) -> io::Result<Session<Fuse<C>>> {
+    serve: Fuse,
+) -> io::Result<Session<Fuse>> {
     let mut config = options.to_fuser(mode);
     config.mount_options.extend(labels.words().map(MountOption::CUSTOM));
     let device = match mount_directly(path, (options, labels), mode) {

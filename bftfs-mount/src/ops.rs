@@ -5,19 +5,20 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bftfs_client::ClientHandle;
 use bftfs_config::Identity;
 use bftfs_file_client::BehindStatus;
-use bftfs_net::ClientHandle;
 use bftfs_net::counters::CounterReport;
 use bftfs_ops::metrics::Metrics;
 use bftfs_ops::{CommandError, Operated, OperatorCommand};
 use bftfs_proto::client::CacheStats;
 use rustix::time::{ClockId, clock_gettime};
 use serde::Serialize;
+use tokio::task::spawn_blocking;
 
 use crate::calls::Volume;
 use crate::rescue::{RescueStatus, Rescuer};
-use crate::session::{Backend, Connection};
+use crate::session::Connection;
 use crate::stats::{CallReport, Stats};
 
 /// What does not change while something is mounted.
@@ -86,26 +87,27 @@ struct OperationReport {
 }
 
 /// A mount, as its operator sees it.
-pub(crate) struct OperatedMount<B> {
+pub(crate) struct OperatedMount {
     pub(crate) facts: MountFacts,
     pub(crate) identity: Identity,
     pub(crate) is_joint: bool,
     pub(crate) client: ClientHandle,
-    pub(crate) volume: Volume<B>,
-    pub(crate) connection: Connection<B>,
+    pub(crate) volume: Volume,
+    pub(crate) connection: Connection,
     pub(crate) rescuer: Rescuer,
     pub(crate) stats: Arc<Stats>,
 }
 
-impl<B: Backend> Operated for OperatedMount<B> {
+impl Operated for OperatedMount {
     type Report = MountReport;
 
     async fn perform(&self, command: OperatorCommand) -> Result<MountReport, CommandError> {
         if command != OperatorCommand::Status {
             return Err(CommandError::Unsupported);
         }
-        let client = self.client.report().await;
-        let readiness = self.client.ready(Duration::ZERO).await;
+        let client = self.client.clone();
+        let asked = spawn_blocking(move || (client.report(), client.ready(Duration::ZERO)));
+        let (client, readiness) = asked.await.or(Err(CommandError::Stopping))?;
         let (sent, received) = (client.messages.total_sent(), client.messages.total_received());
         let cpu = clock_gettime(ClockId::ProcessCPUTime);
         let done = client.operations;

@@ -6,12 +6,12 @@ use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, bail};
-use bftfs_client::{Replicas, await_level};
+use bftfs_client::{ClientHandle, ClientSettings, await_level};
 use bftfs_config::text::plain;
 use bftfs_config::{ClusterFile, Durability, Identity};
 use bftfs_file_client::BehindSettings;
-use bftfs_fs::{Call, Credentials, Errno, FileSystem, Operation, Response};
-use bftfs_net::{AnswerCache, ClientHandle};
+use bftfs_fs::{Call, Credentials, Errno, Operation, Response};
+use bftfs_net::clock::nanos;
 use bftfs_ops::Desk;
 use bftfs_proto::client;
 use bftfs_proto::config::SESSION_NANOS;
@@ -30,7 +30,7 @@ use crate::options::labels::Labels;
 use crate::options::{CacheLevel, FurtherOptions, MountOptions};
 use crate::rescue::{RescuePlaces, Rescuer};
 use crate::serve::Watch;
-use crate::session::{Backend, Completion, Connection, Error, Mode};
+use crate::session::{Completion, Connection, Error, Mode};
 use crate::stats::Stats;
 use crate::stopping::Stopping;
 use crate::{daemon, files_in_use, log, memory, mount_table, mountpoint, request_timeout};
@@ -99,25 +99,26 @@ pub fn run(cli: Cli) -> Result<(), MountError> {
     let rescuer = Rescuer::start(places).context("cannot start a thread").or_status(EXIT_SYSTEM)?;
     let cluster = ClusterFile::load(&cli.cluster).or_status(EXIT_SYSTEM)?;
     let caching = options.caching(mode);
-    let cache = (caching != CacheLevel::None).then(|| AnswerCache {
-        service: Arc::new(FileSystem::new(0, 0)),
-        bytes_max: cli.cache_bytes,
-    });
-    let client = ClientHandle::spawn_with(&cli.cluster, &cli.cert, &cli.key, cache);
+    let settings = ClientSettings {
+        timeout: cli.timeout,
+        cache_bytes: (caching != CacheLevel::None).then_some(cli.cache_bytes),
+        behind: behind(&cli, &options, caching),
+        compresses: further.compress,
+    };
+    let client = ClientHandle::spawn_with(&cli.cluster, &cli.cert, &cli.key, settings);
     let client = client.or_status(EXIT_SYSTEM)?;
-    if further.compress {
-        client.enable_compression();
-    }
-    let connection = Connection::new(&client, cli.timeout, behind(&cli, &options, caching));
-    if let Some(directory) = further.snapshot_directory() {
-        connection.show_snapshots(directory);
-    }
-    if further.async_append {
-        connection.enable_async_append();
-    }
-    if further.async_write {
-        connection.enable_async_write(further.actimeo);
-    }
+    let connection = client.connection();
+    connection.files(|files| {
+        if let Some(directory) = further.snapshot_directory() {
+            files.show_snapshots(directory);
+        }
+        if further.async_append {
+            files.enable_async_append();
+        }
+        if further.async_write {
+            files.enable_async_write(nanos(further.actimeo));
+        }
+    });
     let policy = options.policy(mode).with_cache_bytes(cli.cache_bytes);
     let volume =
         Volume::with_ids(connection.clone(), policy, (further.actimeo, cli.cache_bytes), ids);
@@ -166,15 +167,14 @@ struct Mount {
     mountpoint: PathBuf,
     cluster: ClusterFile,
     client: ClientHandle,
-    backlog: Arc<Backlog<Replicas>>,
-    volume: Volume<Replicas>,
+    backlog: Arc<Backlog>,
+    volume: Volume,
     stats: Arc<Stats>,
     followers: Followers,
 }
 
 /// How changes are sent later, if they are.
 fn behind(cli: &Cli, options: &MountOptions, caching: CacheLevel) -> BehindSettings {
-    let nanos = |duration: Duration| u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
     BehindSettings {
         delegates: caching == CacheLevel::All,
         commit_nanos: nanos(options.commit),
@@ -299,8 +299,8 @@ impl Mount {
             warn!("{warning}");
         }
         let writes_behind = self.options.caching(self.mode) == CacheLevel::All
-            || self.backlog.connection.has_async_append()
-            || self.backlog.connection.has_async_write();
+            || self.backlog.connection.files(|files| files.has_async_append())
+            || self.backlog.connection.files(|files| files.has_async_write());
         let which = sent_writes(writes_behind.then_some(self.options.commit));
         match self.cluster.durability {
             Durability::Sync => info!("durability sync: {which} are on the disks of a quorum"),
@@ -350,14 +350,13 @@ impl Mount {
 
     /// Closes the session. The replicas then release the locks and orphans of this mount at once.
     fn close(&self) {
-        if !self.client.close_blocking() {
+        if !self.client.close() {
             warn!(
                 "cannot close the session: the replicas keep its locks, and unlinked files that it \
                  had open, for {} s more",
                 SESSION_NANOS / 1_000_000_000
             );
         }
-        self.backlog.connection.session_closed();
     }
 }
 
@@ -376,15 +375,11 @@ fn sent_writes(commit: Option<Duration>) -> String {
 }
 
 /// Waits until a quorum is connected and has answered a request.
-fn reach(
-    client: &ClientHandle,
-    volume: &Volume<impl Backend>,
-    timeout: Duration,
-) -> anyhow::Result<()> {
+fn reach(client: &ClientHandle, volume: &Volume, timeout: Duration) -> anyhow::Result<()> {
     let began = Instant::now();
     let readiness = loop {
         let left = timeout.saturating_sub(began.elapsed());
-        let readiness = client.ready_blocking(left.min(REFUSAL_PAUSE));
+        let readiness = client.ready(left.min(REFUSAL_PAUSE));
         if readiness.is_ready() {
             break readiness;
         }
@@ -413,7 +408,7 @@ fn reach(
     match answered.recv_timeout(timeout) {
         Ok(Ok(_)) => Ok(()),
         Err(_) | Ok(Err(Error::TIMEDOUT))
-            if let now = client.ready_blocking(Duration::ZERO)
+            if let now = client.ready(Duration::ZERO)
                 && !now.is_ready() =>
         {
             bail!("cannot read the root directory: {now}")
@@ -430,7 +425,7 @@ fn reach(
 }
 
 /// Puts the snapshot with this name in place of the live files.
-fn show_snapshot(connection: &Connection<Replicas>, ids: &IdMap, name: &str) -> anyhow::Result<()> {
+fn show_snapshot(connection: &Connection, ids: &IdMap, name: &str) -> anyhow::Result<()> {
     let (uid, gid) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
     let (uid, gid) = (ids.users.of_caller(uid), ids.groups.of_caller(gid));
     let credentials = Credentials { uid, gid, groups: Vec::new() };
@@ -448,13 +443,13 @@ fn show_snapshot(connection: &Connection<Replicas>, ids: &IdMap, name: &str) -> 
              mount lists those that it does"
         );
     };
-    connection.show_only_snapshot(number);
+    connection.files(|files| files.show_only_snapshot(number));
     Ok(())
 }
 
 /// Renews the session from now on. The first renewal comes before any file can be open. If the
 /// replicas do not answer it in time, the mount starts all the same, and the renewal is repeated.
-fn keep_session(volume: &Volume<impl Backend>, interval: Duration, timeout: Duration) {
+fn keep_session(volume: &Volume, interval: Duration, timeout: Duration) {
     let (answer, answered) = mpsc::channel();
     let first = Completion::new(move |result| {
         // After the timeout the receiver is gone.

@@ -2,17 +2,17 @@
 //!
 //! | part | task |
 //! |---|---|
-//! | `client`, `gate` | start calls, within a bound on their memory |
+//! | `gate` | bounds the memory of calls |
 //! | `wire`, `completion` | turn answers into replies |
 //! | `watch`, `interrupt` | cancel the calls of processes with a signal |
 //! | `drain` | waits for the closes that the kernel has queued |
 //! | `mapped`, `pages` | remember the kernel's pages of mapped files |
 
-pub(crate) mod client;
 pub(crate) mod completion;
 pub(crate) mod mapped;
 pub(crate) mod pages;
 pub(crate) mod refresh;
+pub(crate) mod timer;
 pub(crate) mod wire;
 
 mod drain;
@@ -23,45 +23,154 @@ pub(crate) mod signals;
 mod watch;
 
 use std::fmt;
-use std::sync::{Arc, mpsc};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock, mpsc};
 use std::time::{Duration, Instant};
 
-use bftfs_client::timer;
-use bftfs_file_client::{FileCall, ReadPolicy};
-use bftfs_proto::client::ClientEvent;
+use bftfs_file_client::{FileCall, FileClient, ReadPolicy};
+use bftfs_fs::{Attributes, Call, Credentials, Ino, Operation};
+use bftfs_net::clock::nanos;
+use bftfs_proto::client::How;
 
-pub use bftfs_client::{Backend, Connection};
+pub use bftfs_client::Connection;
 pub use completion::Completion;
 pub use gate::BYTES_MAX;
 pub use interrupt::Interrupt;
 pub use mode::Mode;
 
-use client::Client;
+use drain::Drain;
+use gate::Gate;
+use timer::Timer;
+use watch::ThreadWatch;
+use wire::Answer;
 
 /// An error number as system calls return them.
 pub type Error = rustix::io::Errno;
 
 /// The session of one mount.
-pub struct Session<C> {
-    pub(crate) client: Arc<Client<C>>,
+pub struct Session {
+    pub(crate) connection: Connection,
+    policy: ReadPolicy,
+    gate: Arc<Gate>,
+    watch: Arc<ThreadWatch>,
+    pub(crate) drain: Arc<Drain>,
+    renews: AtomicBool,
 }
 
-impl<C> Clone for Session<C> {
-    fn clone(&self) -> Self {
-        Self { client: Arc::clone(&self.client) }
-    }
-}
-
-impl<C> fmt::Debug for Session<C> {
+impl fmt::Debug for Session {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let files = self.client.connection.open_files();
+        let files = self.open_files();
         f.debug_struct("Session").field("files", &files).finish_non_exhaustive()
     }
 }
 
-impl<C: Backend> Session<C> {
-    pub(crate) fn new(connection: Connection<C>, policy: ReadPolicy) -> Self {
-        Self { client: Arc::new(Client::new(connection, policy)) }
+impl Drop for Session {
+    fn drop(&mut self) {
+        if *self.renews.get_mut() {
+            self.connection.files(FileClient::stop_renewal);
+        }
+    }
+}
+
+/// The memory that a call occupies besides its own size. `None` if it must not be refused.
+fn bytes_of(call: &FileCall) -> Option<usize> {
+    let of_part = |part: &Operation| {
+        if let Operation::WriteBack { runs, data, .. } = part {
+            size_of_val(&runs[..]) + data.len()
+        } else if let Operation::Write { data, .. } = part {
+            data.len()
+        } else {
+            0
+        }
+    };
+    match call {
+        FileCall::Sync(_) => None,
+        FileCall::Change { parts, .. } => Some(parts.iter().map(of_part).sum()),
+        FileCall::Plain(call)
+        | FileCall::Resolve(call)
+        | FileCall::Remove { call, .. }
+        | FileCall::Open { call, .. } => Some(call.encoded_len()),
+        _ => Some(0),
+    }
+}
+
+impl Session {
+    pub(crate) fn new(connection: Connection, policy: ReadPolicy) -> Self {
+        let timer = Arc::<Timer>::default();
+        let watch = Arc::new(ThreadWatch::new(&connection, &timer));
+        let drain = Arc::new(Drain::new(&timer));
+        let weak = Arc::downgrade(&drain);
+        connection.drain_with(move |guard| {
+            if let Some(drain) = weak.upgrade() {
+                drain.keep_while_busy(guard);
+            }
+        });
+        Self { connection, policy, gate: Arc::default(), watch, drain, renews: false.into() }
+    }
+
+    /// Ends `call` with EINTR soon after `thread`, which waits for it, was killed.
+    pub(crate) fn watch<T: 'static>(&self, thread: u32, call: &Completion<T>) {
+        self.watch.add(thread, call.watched());
+    }
+
+    /// Has the file client do what is `asked`, and passes `call` on to `next` with the answer.
+    pub(crate) fn start<T: 'static, A: Answer>(
+        &self,
+        asked: FileCall,
+        mut call: Completion<T>,
+        next: impl FnOnce(Completion<T>, Result<A, Error>) + Send + 'static,
+    ) {
+        // Its process was killed, and may have released its locks since.
+        if call.is_answered() {
+            return next(call, Err(Error::INTR));
+        }
+        if let Some(bytes) = bytes_of(&asked).filter(|_| !call.has_permit()) {
+            match self.gate.enter(bytes) {
+                Ok(permit) => call.set_permit(permit),
+                // It may be cached, and brings no data with it.
+                Err(_) if self.policy.caches && matches!(asked, FileCall::Read { .. }) => {}
+                Err(error) => return next(call, Err(error)),
+            }
+        }
+        let caller = call.watched();
+        let ticket = self.connection.start((asked, self.policy), move |result| {
+            call.note_failure(result.as_ref().err().copied());
+            next(call, wire::answer(result));
+        });
+        // The process may have been killed before there was a ticket to withdraw.
+        if caller.upgrade().is_some_and(|caller| !caller.sent(ticket)) {
+            self.connection.withdraw(ticket);
+        }
+    }
+
+    /// The same for a [`FileCall::Plain`].
+    pub(crate) fn ask<T: 'static, A: Answer>(
+        &self,
+        who: Credentials,
+        operation: Operation,
+        call: Completion<T>,
+        next: impl FnOnce(Completion<T>, Result<A, Error>) + Send + 'static,
+    ) {
+        self.start(FileCall::Plain(Call { credentials: who, operation }), call, next);
+    }
+
+    /// Starts what needs no permit, and goes on when its process is killed. Returns its ticket.
+    pub(crate) fn start_anyway<A: Answer>(
+        &self,
+        asked: FileCall,
+        next: impl FnOnce(Result<A, Error>) + Send + 'static,
+    ) -> u64 {
+        self.connection.start((asked, self.policy), move |result| next(wire::answer(result)))
+    }
+
+    /// Starts a wait for a lock, which a signal ends. An unmount does not wait for it.
+    pub(crate) fn wait_for_lock(&self, asked: FileCall, signal: &Interrupt, call: Completion<()>) {
+        call.make_interruptible();
+        let ticket = self.start_anyway(asked, move |answer| {
+            call.finish(if answer == Err(Error::AGAIN) { Err(Error::INTR) } else { answer });
+        });
+        let connection = self.connection.clone();
+        signal.then(Box::new(move || connection.withdraw(ticket)));
     }
 
     /// Renews the session at this interval from now on, and completes `first` after the first time.
@@ -70,19 +179,35 @@ impl<C: Backend> Session<C> {
     /// [`SESSION_NANOS`](bftfs_proto::config::SESSION_NANOS), and with it release its locks and the
     /// orphans that they keep for it.
     pub fn keep(&self, interval: Duration, first: Completion<()>) {
-        self.client.renew(interval, first);
+        self.renews.store(true, Ordering::Relaxed);
+        let renew = FileCall::Renew { interval_nanos: nanos(interval) };
+        self.start_anyway(renew, |answer| first.finish(answer));
     }
 
-    /// Handles a message that the replicas sent without a request. One that the connection has
-    /// handled need not be passed on.
-    pub fn handle(&self, event: &ClientEvent) {
-        self.client.connection.handle_quietly(event);
+    /// Whether the answer to this read is cached.
+    pub(crate) fn knows(&self, who: &Credentials, operation: &Operation) -> bool {
+        self.connection.cached(|files, cache| {
+            files.knows(&Call { credentials: who.clone(), operation: operation.clone() }, cache)
+        })
+    }
+
+    /// The present attributes of a file, if the cache or a delegation has them.
+    pub(crate) fn attributes_at_hand(&self, who: &Credentials, ino: Ino) -> Option<Attributes> {
+        let getattr = Call { credentials: who.clone(), operation: Operation::Getattr { ino } };
+        let found = Arc::new(OnceLock::new());
+        if self.connection.cached(|files, cache| files.knows(&getattr, cache)) {
+            let found = Arc::clone(&found);
+            self.connection.submit(getattr, How::Read, move |answer| {
+                found.get_or_init(|| wire::answer(answer));
+            });
+        }
+        found.get().copied()?.ok()
     }
 
     /// The number of files that are open.
     #[must_use]
     pub fn open_files(&self) -> usize {
-        self.client.connection.open_files()
+        self.connection.files(|files| files.open_files())
     }
 
     /// Waits until every call is answered and nothing is left to send; false if that takes longer
@@ -91,10 +216,10 @@ impl<C: Backend> Session<C> {
     pub fn wait_idle(&self, timeout: Duration) -> bool {
         let end = Instant::now() + timeout;
         let (done, updated) = mpsc::channel::<Result<(), Error>>();
-        self.client.start_anyway(FileCall::UpdateAtimes, move |answer| {
+        self.start_anyway(FileCall::UpdateAtimes, move |answer| {
             let _heard = done.send(answer);
         });
         updated.recv_timeout(timeout).is_ok()
-            && self.client.gate.wait_idle(end.saturating_duration_since(Instant::now()))
+            && self.gate.wait_idle(end.saturating_duration_since(Instant::now()))
     }
 }

@@ -11,15 +11,14 @@ use std::sync::{Arc, OnceLock};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use bftfs_client::ClientHandle;
 use bftfs_file_client::BehindStatus;
 use bftfs_fs::{Call, Credentials, Operation};
-use bftfs_net::ClientHandle;
 use bftfs_proto::client::How;
 use parking_lot::Mutex;
 
 use crate::backlog::{Backlog, NO_FILE};
 use crate::rescue::Rescuer;
-use crate::session::Backend;
 
 /// How long changes may be unconfirmed before they are copied.
 const COPY_AFTER: Duration = Duration::from_secs(4);
@@ -50,8 +49,8 @@ enum Copies {
 
 impl Stopping {
     /// Starts the thread, which waits for `signal`.
-    pub(crate) fn start<B: Backend>(
-        backlog: Arc<Backlog<B>>,
+    pub(crate) fn start(
+        backlog: Arc<Backlog>,
         signal: Arc<OnceLock<()>>,
         client: ClientHandle,
     ) -> io::Result<Arc<Self>> {
@@ -76,7 +75,7 @@ impl Stopping {
         }
     }
 
-    fn guard<B: Backend>(&self, backlog: &Backlog<B>, client: &ClientHandle) {
+    fn guard(&self, backlog: &Backlog, client: &ClientHandle) {
         let (connection, mut silence) = (&backlog.connection, Silence::new(Instant::now()));
         let (mut due, mut copied) = (Instant::now() + COPY_AFTER, None);
         // Neither a second flush nor a second copy begins while one is under way.
@@ -85,7 +84,7 @@ impl Stopping {
         loop {
             outcome(&mut asking);
             let (now, status) = (Instant::now(), connection.status());
-            if silence.is_too_long(now, client.report_blocking().operations.ordered) {
+            if silence.is_too_long(now, client.report().operations.ordered) {
                 self.is_silent.store(true, Ordering::Relaxed);
             }
             if asking.is_none() && silence.needs_question(now) {
@@ -108,7 +107,9 @@ impl Stopping {
                 if *copies == Copies::Ended {
                     return;
                 }
-                copying = Some(backlog.rescuer.keep_spares(connection.unconfirmed()));
+                copying = Some(
+                    backlog.rescuer.keep_spares(connection.files(|files| files.unconfirmed())),
+                );
                 (*copies, copied, due) = (Copies::Made, unsent, now + COPY_AFTER);
             }
             thread::sleep(PAUSE);
@@ -120,10 +121,10 @@ impl Stopping {
 fn ask(client: &ClientHandle) -> Receiver<()> {
     let (done, answered) = mpsc::channel();
     let call = Call { credentials: Credentials::default(), operation: Operation::Null };
-    let done = Box::new(move |_| {
+    let done = move |_| {
         let _heard = done.send(());
-    });
-    client.send(call.encode(), How::Ordered, SILENCE_MAX, done);
+    };
+    client.connection().send(call.encode(), How::Ordered, SILENCE_MAX, done);
     answered
 }
 

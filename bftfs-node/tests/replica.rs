@@ -6,9 +6,9 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use bftfs_certs::{ClusterPlan, Subject, add_client, cluster_path, init_at_level, leaf_paths};
+use bftfs_client::ClientHandle;
 use bftfs_dev::free_ports;
 use bftfs_fs::{Call, Credentials, Errno, LEVEL, Operation, Outcome, ROOT, decode_outcome};
-use bftfs_net::ClientHandle;
 use bftfs_ops::{OperatorCommand, ask};
 use bftfs_proto::client::How;
 use bftfs_proto::types::ReplicaId;
@@ -171,7 +171,7 @@ impl Cluster {
         let (certificate, key) = leaf_paths(self.dir.path(), &Subject::Client(name.into()));
         let client = ClientHandle::spawn(&cluster_path(self.dir.path()), &certificate, &key);
         let client = client.unwrap();
-        let readiness = client.ready_blocking(PATIENCE);
+        let readiness = client.ready(PATIENCE);
         assert!(readiness.is_ready(), "{readiness}");
         client
     }
@@ -189,7 +189,7 @@ impl Drop for Cluster {
 
 fn call(client: &ClientHandle, operation: Operation, how: How) -> Outcome {
     let call = Call { credentials: Credentials::default(), operation };
-    let result = client.call_blocking(call.encode(), how, PATIENCE).unwrap();
+    let result = client.call(call.encode(), how, PATIENCE).unwrap();
     decode_outcome(&result).unwrap()
 }
 

@@ -77,7 +77,7 @@ impl Direct {
 
     /// Returns the number of fast reads that had to be ordered.
     pub(crate) fn fallbacks(&self) -> u64 {
-        self.client.handle.report_blocking().operations.fallbacks
+        self.client.handle.report().operations.fallbacks
     }
 }
 
@@ -94,7 +94,7 @@ impl Backing for DirectBacking {
     }
 
     fn counters(&self) -> Result<Option<Counters>> {
-        let client = self.client.handle.report_blocking();
+        let client = self.client.handle.report();
         let messages =
             self.deployment.cluster.messages_sent() + client.messages.total_sent().messages;
         let ordered = client.operations.ordered;

@@ -5,19 +5,20 @@ use bftfs_fs::{Attributes, FileType, Ino, Operation, SetAttributes, Statistics, 
 use bytes::Bytes;
 
 use super::{Requester, Volume, truncate};
-use crate::session::{Backend, Completion, Error};
+use crate::session::{Completion, Error};
 
-impl<C: Backend> Volume<C> {
+impl Volume {
     /// Returns the attributes of a file.
     pub fn getattr(&self, process: Requester, ino: u64, call: Completion<Attributes>) {
         self.inner.lookups.examined(process, Ino(ino));
         let (ino, volume) = (Ino(ino), self.clone());
         let next = move |call: Completion<_>, answer| {
-            let removed = answer == Err(Error::STALE) && !volume.connection().is_in_snapshot(ino);
+            let removed = answer == Err(Error::STALE)
+                && !volume.connection().files(|files| files.is_in_snapshot(ino));
             let known = removed.then(|| volume.last_known(process, ino)).flatten();
             call.finish(volume.unless_stale(process, ino, known.map_or(answer, Ok)));
         };
-        self.client().start(
+        self.session().start(
             FileCall::Stat { who: self.last_credentials(process), ino },
             call,
             next,
@@ -43,7 +44,8 @@ impl<C: Backend> Volume<C> {
         let file = handle.and_then(|handle| self.inner.handles.get(handle).ok());
         let operation = Operation::Setattr { ino: Ino(ino), set, open: file.is_some() };
         let Some(file) = file else { return self.ask(process, operation, call) };
-        let cuts = set.size.is_some() && !self.connection().has_lost_locks(file.open);
+        let cuts =
+            set.size.is_some() && !self.connection().files(|files| files.has_lost_locks(file.open));
         // If it is an ftruncate(2) after all, the program repeats it, and it is sent then.
         if cuts && file.take_failure_of(process) && !truncate::is_requested_by(process.pid) {
             return call.finish(Err(Error::INTR));
@@ -59,7 +61,9 @@ impl<C: Backend> Volume<C> {
     /// Returns the capacity of the file system and how much is in use. Removed files that nobody
     /// has open do not count.
     pub fn statfs(&self, process: Requester, call: Completion<Statistics>) {
-        self.connection().hasten_releases(|ino| self.inner.lookups.may_use(process, ino));
+        self.connection().step(|files, now, cache| {
+            files.hasten_releases(now, |ino| self.inner.lookups.may_use(process, ino), cache);
+        });
         self.ask(process, Operation::Statfs, call);
     }
 
@@ -114,9 +118,9 @@ impl<C: Backend> Volume<C> {
         let reader = who.clone();
         let next = move |call: Completion<_>, answer| match answer {
             Ok(found) if has_none(found) => call.finish(none),
-            _ => volume.client().ask(reader, operation, call, Completion::finish),
+            _ => volume.session().ask(reader, operation, call, Completion::finish),
         };
-        self.client().ask(who, Operation::Getattr { ino }, call, next);
+        self.session().ask(who, Operation::Getattr { ino }, call, next);
     }
 
     /// Returns the names of all extended attributes, each terminated by a NUL.

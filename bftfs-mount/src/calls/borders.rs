@@ -8,7 +8,7 @@ use bftfs_fs::{Attributes, Call, Credentials, Ino, Operation, Response};
 
 use super::Volume;
 use crate::session::wire::Answer;
-use crate::session::{Backend, Completion, Error};
+use crate::session::{Completion, Error};
 
 /// A file that is to get a name in another directory.
 struct Crossing {
@@ -35,7 +35,7 @@ impl Crossing {
     }
 }
 
-impl<C: Backend> Volume<C> {
+impl Volume {
     /// Starts a change of names, and finishes `call` with the answer.
     pub(super) fn start_naming<T: Answer>(&self, asked: FileCall, call: Completion<T>) {
         let crossing = Crossing::of(&asked);
@@ -44,7 +44,7 @@ impl<C: Backend> Volume<C> {
         }
         let crossing = crossing.map(|crossing| (self.clone(), crossing));
         let error = self.naming_error();
-        self.client().start(asked, call, move |call, answer: Result<T, _>| {
+        self.session().start(asked, call, move |call, answer: Result<T, _>| {
             match (answer, crossing) {
                 (Err(Error::PERM), Some((volume, crossing))) => volume.explain(crossing, call),
                 (answer, _) => call.finish(answer.map_err(error)),
@@ -64,7 +64,7 @@ impl<C: Backend> Volume<C> {
         };
         let volume = self.clone();
         self.expect_retained(find.credentials.clone(), (to, true), call, move |call| {
-            volume.client().start(FileCall::Plain(find), call, found);
+            volume.session().start(FileCall::Plain(find), call, found);
         });
     }
 
@@ -81,9 +81,9 @@ impl<C: Backend> Volume<C> {
             _ => call.finish(Err(Error::PERM)),
         };
         // No delegated file is retained, and the question would end its delegation.
-        if self.connection().owns(ino) {
+        if self.connection().files(|files| files.owns(ino)) {
             return judge(call, Ok(Response::RetainedTop(None)));
         }
-        self.client().ask(who, Operation::RetainedTop { ino }, call, judge);
+        self.session().ask(who, Operation::RetainedTop { ino }, call, judge);
     }
 }

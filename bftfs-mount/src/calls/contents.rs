@@ -9,7 +9,7 @@ use super::handles::Handle;
 use super::{Requester, Volume};
 use crate::session::pages::{self, Changes, Pages};
 use crate::session::wire::Answer;
-use crate::session::{Backend, Completion, Error};
+use crate::session::{Completion, Error};
 
 /// What a read is for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -31,7 +31,7 @@ pub enum WriteTo {
     Mapping(u64),
 }
 
-impl<C: Backend> Volume<C> {
+impl Volume {
     /// Reads `length` bytes of an open file, fewer only at its end.
     pub fn read(&self, handle: u64, offset: u64, length: u32, call: Completion<Bytes>) {
         self.read_as(handle, (offset, length), ReadHow::default(), call);
@@ -48,7 +48,7 @@ impl<C: Backend> Volume<C> {
         let read = FileCall::Read { open: file.open, offset, length, touch };
         let volume = how.is_for_pages.then(|| self.clone());
         volume.iter().for_each(|volume| volume.mapped().fills_pages(ino));
-        self.client().start(read, call, move |call, answer: Result<Bytes, Error>| {
+        self.session().start(read, call, move |call, answer: Result<Bytes, Error>| {
             if let (Some(volume), Ok(data)) = (volume, &answer) {
                 volume.mapped().hold_pages(ino, offset, length as usize, data);
             }
@@ -86,7 +86,7 @@ impl<C: Backend> Volume<C> {
         };
         // The kernel has these bytes in its pages, and only the reply can take them back.
         if file.how.uses_pages {
-            self.connection().disable_async_append(file.open);
+            self.connection().files(|files| files.disable_async_append(file.open));
         }
         let bytes_max = write_bytes_max(&file.who);
         let part = |at: usize| {
@@ -105,11 +105,11 @@ impl<C: Backend> Volume<C> {
         call: Completion<T>,
     ) {
         // The remembered pages stay as they are.
-        if self.connection().has_lost_locks(file.open) {
+        if self.connection().files(|files| files.has_lost_locks(file.open)) {
             return call.finish(Err(Error::IO));
         }
         let (ino, length, files) = (file.ino, data.len(), self.mapped());
-        let losses = self.connection().losses(ino);
+        let losses = self.connection().files(|files| files.losses(ino));
         let before = files.with_pages(ino, |pages| pages.baseline(offset, data, losses));
         let runs = pages::runs(&before.unwrap_or_default(), data);
         let part =
@@ -121,7 +121,7 @@ impl<C: Backend> Volume<C> {
         files.with_pages(ino, |pages| pages.writes_back(offset, &runs));
         let volume = self.clone();
         let change = FileCall::Change { open: file.open, parts, synced: false };
-        self.client().start(change, call, move |call, answer: Result<Response, Error>| {
+        self.session().start(change, call, move |call, answer: Result<Response, Error>| {
             if !matches!(answer, Ok(Response::Written { .. })) {
                 volume.mapped().with_pages(ino, |pages| pages.failed(offset, &runs));
                 // Only msync, fsync and close report this error to the program.
@@ -167,10 +167,9 @@ impl<C: Backend> Volume<C> {
 
     /// Whether an open file must not be read from the page cache, because its locks were lost.
     pub(crate) fn has_unusable_pages(&self, handle: u64) -> bool {
-        self.inner
-            .handles
-            .get(handle)
-            .is_ok_and(|file| file.how.uses_pages && self.connection().has_lost_locks(file.open))
+        self.inner.handles.get(handle).is_ok_and(|file| {
+            file.how.uses_pages && self.connection().files(|files| files.has_lost_locks(file.open))
+        })
     }
 
     /// Notes what the kernel does to its pages of a file when it gets the reply that follows.

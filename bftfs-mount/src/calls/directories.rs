@@ -7,16 +7,16 @@ use super::handles::Handle;
 use super::listing::Listing;
 use super::{OpenHow, Requester, Volume};
 use crate::session::wire::Part;
-use crate::session::{Backend, Completion, Error};
+use crate::session::{Completion, Error};
 
-impl<C: Backend> Volume<C> {
+impl Volume {
     /// Opens a directory to list it, and returns its handle. A removed one can be opened, as it may
     /// be a working directory; it has no entries.
     pub fn opendir(&self, process: Requester, ino: u64, how: OpenHow, call: Completion<u64>) {
         let (ino, who) = (Ino(ino), self.credentials(process));
         let (volume, open) = (self.clone(), self.connection().new_handle());
         let asked = FileCall::OpenDirectory { open, who: who.clone(), ino };
-        self.client().start(asked, call, move |call, opened: Result<(), Error>| {
+        self.session().start(asked, call, move |call, opened: Result<(), Error>| {
             let directory = opened.map(|()| Handle::new(open, ino, who, how));
             call.finish(directory.map(|directory| volume.inner.handles.insert(directory)));
         });
@@ -36,7 +36,7 @@ impl<C: Backend> Volume<C> {
             if handle.how.keeps_atime { Touch::Never } else { self.inner.policy.touch_directories };
         let list = FileCall::List { open: handle.open, cookie, touch };
         let volume = self.clone();
-        self.client().start(list, call, move |call, part: Result<Part, Error>| {
+        self.session().start(list, call, move |call, part: Result<Part, Error>| {
             let fetched = |part: Part| handle.directory.fetched(cookie, part.entries, part.end);
             call.finish(part.map(fetched).map_err(|error| volume.read_in(handle.ino, error)));
         });
@@ -45,7 +45,8 @@ impl<C: Backend> Volume<C> {
     /// Closes a directory.
     pub fn releasedir(&self, handle: u64) {
         if let Some(directory) = self.inner.handles.remove(handle) {
-            self.connection().close(directory.open, false);
+            self.connection()
+                .step(|files, now, cache| files.close(now, directory.open, false, cache));
         }
     }
 }

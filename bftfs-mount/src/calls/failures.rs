@@ -19,7 +19,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tracing::info;
 
 use super::{Requester, Volume};
-use crate::session::{Backend, Error};
+use crate::session::Error;
 use crate::stats::Kind;
 use paths::Paths;
 
@@ -70,7 +70,7 @@ pub(super) struct FailureLog {
     waiting: SyncSender<Failed>,
 }
 
-impl<C: Backend> Volume<C> {
+impl Volume {
     /// Begins the log, before the first call.
     pub(crate) fn log_errors(&self, which: LogErrors) -> io::Result<()> {
         let (waiting, all) = mpsc::sync_channel::<Failed>(WAITING_MAX);

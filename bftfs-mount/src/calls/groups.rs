@@ -18,7 +18,6 @@ use rustix::process::{getegid, geteuid};
 
 use super::Volume;
 use crate::ids::IdMap;
-use crate::session::Backend;
 
 /// The most processes whose groups are remembered.
 const PROCESSES_MAX: usize = 64;
@@ -85,7 +84,7 @@ impl Groups {
     }
 }
 
-impl<C: Backend> Volume<C> {
+impl Volume {
     pub(crate) fn ids(&self) -> &IdMap {
         &self.inner.groups.ids
     }
@@ -129,13 +128,15 @@ impl<C: Backend> Volume<C> {
         }
         let is_same_for_all_groups = |who: &Credentials| {
             // The cache would tell of the live directory.
-            if self.connection().is_in_snapshot(directory) {
+            if self.connection().files(|files| files.is_in_snapshot(directory)) {
                 return false;
             }
-            let exact = self.client().attributes_at_hand(who, directory);
-            let rights = || self.connection().cached_rights(who, directory);
+            let exact = self.session().attributes_at_hand(who, directory);
+            let rights = || {
+                self.connection().cached(|files, cache| files.cached_rights(who, directory, cache))
+            };
             let Some(found) = exact.or_else(rights) else {
-                if self.client().knows(who, lookup) {
+                if self.session().knows(who, lookup) {
                     self.fetch_attributes(who, directory);
                 }
                 return false;

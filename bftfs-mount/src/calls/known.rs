@@ -18,7 +18,6 @@ use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::Volume;
-use crate::session::Backend;
 
 /// The bits of a node that are its inode number. Bit 52 marks the files of snapshots. The lower
 /// ones last for 2^31 directories that can be delegated, or 2^11 restores.
@@ -227,7 +226,7 @@ impl Known {
     }
 }
 
-impl<C: Backend> Volume<C> {
+impl Volume {
     /// The kernel is about to be told what a name stands for. Returns the node to give it.
     pub(crate) fn node(&self, place: Place, attributes: &Attributes) -> Node {
         self.inner.known.found(place, attributes, || has_flock(attributes.ino))

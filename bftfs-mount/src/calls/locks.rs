@@ -4,9 +4,9 @@ use bftfs_file_client::FileCall;
 use bftfs_fs::{Attributes, Credentials, Ino, Lock, LockClass, LockKind, Operation, access};
 
 use super::Volume;
-use crate::session::{Backend, Completion, Error, Interrupt};
+use crate::session::{Completion, Error, Interrupt};
 
-impl<C: Backend> Volume<C> {
+impl Volume {
     /// Takes, changes or releases a lock of an open file. With `wait`, the call waits until no
     /// conflicting locks are left, or that is raised.
     pub fn set_lock(
@@ -21,11 +21,11 @@ impl<C: Backend> Volume<C> {
             Err(error) => return call.finish(Err(error)),
         };
         if lock.kind == LockKind::Unlock {
-            self.client().start_anyway(asked, |answer| call.finish(answer));
+            self.session().start_anyway(asked, |answer| call.finish(answer));
         } else if let Some(signal) = wait {
-            self.client().wait_for_lock(asked, &signal, call);
+            self.session().wait_for_lock(asked, &signal, call);
         } else {
-            self.client().start(asked, call, Completion::finish);
+            self.session().start(asked, call, Completion::finish);
         }
     }
 
@@ -38,7 +38,7 @@ impl<C: Backend> Volume<C> {
     pub(crate) fn queues_writes(&self, handle: u64) -> bool {
         let writes =
             self.inner.handles.get(handle).is_ok_and(|it| it.how.mask & access::WRITE != 0);
-        writes && self.connection().has_async_write()
+        writes && self.connection().files(|files| files.has_async_write())
     }
 
     /// Gets the attributes of a file that is locked, for the mount itself.
@@ -48,7 +48,7 @@ impl<C: Backend> Volume<C> {
         ino: Ino,
         next: impl FnOnce(Result<Attributes, Error>) + Send + 'static,
     ) {
-        self.client().start_anyway(FileCall::Stat { who, ino }, next);
+        self.session().start_anyway(FileCall::Stat { who, ino }, next);
     }
 
     /// Returns the first lock of fcntl(2) that conflicts with this one.
@@ -57,7 +57,7 @@ impl<C: Backend> Volume<C> {
             Ok(file) => {
                 let operation =
                     Operation::GetLockOf { ino: file.ino, lock, class: LockClass::Fcntl };
-                self.client().ask(file.who.clone(), operation, call, Completion::finish);
+                self.session().ask(file.who.clone(), operation, call, Completion::finish);
             }
             Err(error) => call.finish(Err(error)),
         }
@@ -67,11 +67,13 @@ impl<C: Backend> Volume<C> {
     /// for writing, and changes of the file were lost that no sync through it has reported.
     pub fn flush(&self, _ino: u64, handle: u64, owner: u64, call: Completion<()>) {
         let Ok(file) = self.inner.handles.get(handle) else { return call.finish(Ok(())) };
-        self.client().drain.note_thread();
-        if self.connection().has_async_append() || self.connection().has_async_write() {
+        self.session().drain.note_thread();
+        if self.connection().files(|files| files.has_async_append())
+            || self.connection().files(|files| files.has_async_write())
+        {
             call.delay_exit();
         }
         let flush = FileCall::Flush { open: file.open, owner };
-        self.client().start_anyway(flush, |answer| call.finish(answer));
+        self.session().start_anyway(flush, |answer| call.finish(answer));
     }
 }

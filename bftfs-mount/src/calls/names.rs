@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::{Requester, Volume};
 use crate::session::wire::{Answer, Part};
-use crate::session::{Backend, Completion, Error};
+use crate::session::{Completion, Error};
 
 /// `renameat2(2)`: fail if the new name exists.
 const RENAME_NOREPLACE: u32 = 1;
@@ -22,7 +22,7 @@ fn copied(name: &[u8]) -> Bytes {
     Bytes::copy_from_slice(name)
 }
 
-impl<C: Backend> Volume<C> {
+impl Volume {
     /// Returns the attributes of the file with a name.
     pub fn lookup(
         &self,
@@ -79,7 +79,7 @@ impl<C: Backend> Volume<C> {
         let who = self.credentials_to_search(process, parent, &operation);
         let (volume, asked) = (self.clone(), how(Call { credentials: who, operation }));
         let began = std::time::Instant::now();
-        self.client().start(asked, call, move |call, answer: Result<Attributes, Error>| {
+        self.session().start(asked, call, move |call, answer: Result<Attributes, Error>| {
             volume.inner.lookups.found(process, answer.ok());
             let cache = volume.attribute_cache();
             cache.looked_up(process, answer.ok(), began);
@@ -105,12 +105,12 @@ impl<C: Backend> Volume<C> {
         {
             Ok(Some(ino)) => {
                 let operation = Operation::Getattr { ino };
-                volume.client().ask(reader, operation, call, Completion::finish);
+                volume.session().ask(reader, operation, call, Completion::finish);
             }
             Ok(None) => call.finish(Err(Error::STALE)),
             Err(error) => call.finish(Err(error)),
         };
-        self.client().ask(who, list, call, next);
+        self.session().ask(who, list, call, next);
     }
 
     /// Returns the target of a symbolic link. If the link was replaced after `process` looked it
@@ -130,7 +130,7 @@ impl<C: Backend> Volume<C> {
                 None => call.finish(target),
             }
         };
-        self.client().ask(who, operation, call, next);
+        self.session().ask(who, operation, call, next);
     }
 
     fn readlink_by_name(
@@ -158,9 +158,9 @@ impl<C: Backend> Volume<C> {
                     call.finish(target);
                 }
             };
-            volume.client().ask(reader, operation, call, next);
+            volume.session().ask(reader, operation, call, next);
         };
-        self.client().ask(who, lookup, call, next);
+        self.session().ask(who, lookup, call, next);
     }
 
     /// Makes a file, a device, a pipe or a socket, by the type bits of `mode` (`mknod(2)`).

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::handles::Handle;
 use super::{Requester, Volume};
-use crate::session::{Backend, Completion, Error};
+use crate::session::{Completion, Error};
 
 /// The flags of open(2) that matter to the replicas.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -25,7 +25,7 @@ pub struct OpenHow {
     pub uses_pages: bool,
 }
 
-impl<C: Backend> Volume<C> {
+impl Volume {
     /// Opens a file and returns its handle.
     pub fn open(&self, process: Requester, ino: u64, how: OpenHow, call: Completion<u64>) {
         self.open_as(process, ino, how, call, |(_, handle)| handle);
@@ -61,7 +61,7 @@ impl<C: Backend> Volume<C> {
             volume.mapped().opened(found.ino, found.size, writes, how.truncate);
             (found, volume.inner.handles.insert(Handle::new(open, found.ino, who, how)))
         };
-        self.client().start(FileCall::Open { open, call: asked, writes }, call, |call, answer| {
+        self.session().start(FileCall::Open { open, call: asked, writes }, call, |call, answer| {
             next(call, answer.map(opened));
         });
     }
@@ -118,14 +118,16 @@ impl<C: Backend> Volume<C> {
             let removed = parent == Err(Error::STALE);
             call.finish(Err(if removed { Error::NOENT } else { Error::STALE }));
         };
-        self.client().ask(who, Operation::Getattr { ino: parent }, call, next);
+        self.session().ask(who, Operation::Getattr { ino: parent }, call, next);
     }
 
     /// Closes a file. The replicas are told in the background, if they have to be.
     pub fn release(&self, handle: u64) {
         if let Some(file) = self.inner.handles.remove(handle) {
             self.mapped().closed(file.ino, || self.attribute_cache().closed(file.ino));
-            self.connection().close(file.open, self.inner.lookups.is_sought(file.ino));
+            let is_sought = self.inner.lookups.is_sought(file.ino);
+            self.connection()
+                .step(|files, now, cache| files.close(now, file.open, is_sought, cache));
         }
     }
 }

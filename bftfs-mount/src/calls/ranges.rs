@@ -4,12 +4,12 @@ use bftfs_file_client::is_of_snapshots;
 use bftfs_fs::{Allocation, Attributes, Operation, Sought, Touch};
 
 use super::Volume;
-use crate::session::{Backend, Completion, Error};
+use crate::session::{Completion, Error};
 
 /// A copy that ends within so many bytes of its source is small.
 const SMALL_COPY_BYTES: u64 = 256 << 10;
 
-impl<C: Backend> Volume<C> {
+impl Volume {
     /// Returns the offset of the next data or hole in an open file, from `offset` on (lseek(2)).
     pub fn seek(&self, handle: u64, offset: u64, sought: Sought, call: Completion<u64>) {
         let file = match self.inner.handles.get(handle) {
@@ -20,7 +20,7 @@ impl<C: Backend> Volume<C> {
         let operation = move |offset| Operation::Seek { ino, offset, sought };
         let mapped = self.mapped().end(ino);
         if offset >= mapped {
-            return self.client().ask(
+            return self.session().ask(
                 file.who.clone(),
                 operation(offset),
                 call,
@@ -37,11 +37,11 @@ impl<C: Backend> Volume<C> {
             (Ok(size), _) if offset >= size => call.finish(Err(Error::NXIO)),
             (Ok(_), Sought::Data) => call.finish(Ok(offset)),
             (Ok(size), Sought::Hole) if mapped < size => {
-                volume.client().ask(file.who.clone(), operation(mapped), call, Completion::finish);
+                volume.session().ask(file.who.clone(), operation(mapped), call, Completion::finish);
             }
             (size, _) => call.finish(size),
         };
-        self.client().ask(who, Operation::Getattr { ino }, call, next);
+        self.session().ask(who, Operation::Getattr { ino }, call, next);
     }
 
     /// Allocates, punches or zeroes a range of an open file (fallocate(2)).
@@ -82,7 +82,7 @@ impl<C: Backend> Volume<C> {
         let is_small = from.1.saturating_add(length) <= SMALL_COPY_BYTES;
         if is_small
             && !self.mapped().is_mapped(source.ino)
-            && self.connection().are_apart(source.ino, target.ino)
+            && self.connection().files(|files| files.are_apart(source.ino, target.ino))
         {
             return call.finish(Err(Error::XDEV));
         }

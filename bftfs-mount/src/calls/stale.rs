@@ -7,9 +7,9 @@ use bftfs_fs::{Attributes, Ino, Operation};
 
 use super::attribute_cache::is_empty_file;
 use super::{Place, Requester, Volume, in_removed};
-use crate::session::{Backend, Completion, Error};
+use crate::session::{Completion, Error};
 
-impl<C: Backend> Volume<C> {
+impl Volume {
     /// How the errors of a change of names reach the kernel. With kept names, another directory may
     /// have taken the place of a removed one.
     pub(super) fn naming_error(&self) -> fn(Error) -> Error {
@@ -54,7 +54,7 @@ impl<C: Backend> Volume<C> {
             Err(error) => call.finish(Err(error)),
         };
         let lookup = Operation::Lookup { parent: parent.ino(), name };
-        self.client().ask(self.credentials(process), lookup, call, judge);
+        self.session().ask(self.credentials(process), lookup, call, judge);
     }
 
     /// Goes on if a file still has this name. Otherwise the repetition may create another.
@@ -71,7 +71,7 @@ impl<C: Backend> Volume<C> {
             Err(error) => call.finish(Err(error)),
         };
         let lookup = Operation::Lookup { parent: parent.ino(), name };
-        self.client().ask(self.credentials(process), lookup, call, judge);
+        self.session().ask(self.credentials(process), lookup, call, judge);
     }
 
     /// A rename that moves a confirmed name. Another mount may still replace the file first, and
@@ -91,7 +91,7 @@ impl<C: Backend> Volume<C> {
             }
             let lookup = Operation::Lookup { parent: to.0.ino(), name: to.1.clone() };
             let keeper = volume.clone();
-            volume.client().ask(
+            volume.session().ask(
                 who,
                 lookup,
                 call,

@@ -5,10 +5,10 @@ use bftfs_fs::{Ino, Operation};
 
 use super::Volume;
 use super::handles::Handle;
+use crate::session::Completion;
 use crate::session::wire::Answer;
-use crate::session::{Backend, Completion};
 
-impl<C: Backend> Volume<C> {
+impl Volume {
     /// Finishes `call` once every write to the file that has started is answered, and everything
     /// that the mount has acknowledged is at the replicas.
     pub fn fsync(&self, handle: u64, call: Completion<()>) {
@@ -30,7 +30,7 @@ impl<C: Backend> Volume<C> {
         if synced {
             self.start_synced(file.ino, change, call);
         } else {
-            self.client().start(change, call, Completion::finish);
+            self.session().start(change, call, Completion::finish);
         }
     }
 
@@ -38,9 +38,9 @@ impl<C: Backend> Volume<C> {
     fn start_synced<T: Answer>(&self, ino: Ino, asked: FileCall, call: Completion<T>) {
         let written = self.mapped().with_pages(ino, |pages| pages.write_backs());
         let volume = self.clone();
-        self.client().start(asked, call, move |call, answer| {
+        self.session().start(asked, call, move |call, answer| {
             if let (Ok(_), Some(written @ 1..)) = (&answer, written) {
-                let losses = volume.connection().losses(ino);
+                let losses = volume.connection().files(|files| files.losses(ino));
                 volume.mapped().with_pages(ino, |pages| pages.synced(written, losses));
             }
             call.finish(answer);

@@ -12,7 +12,7 @@ use bftfs_fs::{Lock, LockClass, LockKind, Operation, access};
 use tracing::warn;
 
 use super::Volume;
-use crate::session::{Backend, Completion, Error};
+use crate::session::{Completion, Error};
 
 /// `UNIX_SHM_DMS`.
 const IN_USE_BYTE: u64 = 128;
@@ -26,7 +26,7 @@ pub(crate) fn enters_index(lock: &Lock) -> bool {
     lock.kind != LockKind::Unlock && (lock.start, lock.end) == (IN_USE_BYTE, IN_USE_BYTE)
 }
 
-impl<C: Backend> Volume<C> {
+impl Volume {
     /// Takes such a lock. EAGAIN if another mount uses the index.
     pub(crate) fn enter_index(&self, handle: u64, lock: Lock, call: Completion<()>) {
         let file = match self.inner.handles.get(handle) {
@@ -51,11 +51,11 @@ impl<C: Backend> Volume<C> {
         };
         if file.how.mask & access::WRITE != 0 {
             let claim = FileCall::Lock { open: file.open, lock: CLAIM, class, wait: false };
-            return self.client().start(claim, call, next);
+            return self.session().start(claim, call, next);
         }
         // A reader may not take the lock, and changes nothing.
         let question = Operation::GetLockOf { ino, lock: CLAIM, class };
-        self.client().ask(
+        self.session().ask(
             file.who.clone(),
             question,
             call,

@@ -22,10 +22,10 @@ use super::replies::{self, number, place, process};
 use super::{Fuse, configure, convert};
 use crate::calls::{Listing, Node};
 use crate::ids::is_acl;
-use crate::session::{Backend, Error};
+use crate::session::Error;
 use crate::stats::Kind;
 
-impl<C: Backend> Filesystem for Fuse<C> {
+impl Filesystem for Fuse {
     fn init(&mut self, _request: &Request, config: &mut KernelConfig) -> io::Result<()> {
         configure(config, self.volume.policy());
         self.page_cache = PageCache::negotiate(config, self.volume.policy());

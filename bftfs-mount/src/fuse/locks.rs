@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use super::Fuse;
 use super::asked::Asked;
 use crate::calls::enters_index;
-use crate::session::{Backend, Interrupt};
+use crate::session::Interrupt;
 use crate::stats::Kind;
 
 /// The requests that may wait for a lock. Clones share everything.
@@ -27,7 +27,7 @@ impl Interrupts {
     }
 }
 
-impl<C: Backend> Fuse<C> {
+impl Fuse {
     /// Takes, changes or releases a lock. It is `None` if its kind is unknown.
     pub(super) fn set_lock(
         &self,

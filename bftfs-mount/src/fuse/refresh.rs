@@ -8,21 +8,21 @@ use fuser::{FileHandle, INodeNo};
 
 use super::{Fuse, Kernel};
 use crate::calls::Volume;
+use crate::session::Completion;
 use crate::session::refresh::Refresh;
-use crate::session::{Backend, Completion};
 
 /// SQLite begins with a shared lock of this byte, which excludes all writers of the file.
 const PENDING_BYTE: u64 = 1 << 30;
 
 /// A check of one file. However it ends, the next one follows.
-struct Check<C: Backend> {
-    volume: Volume<C>,
+struct Check {
+    volume: Volume,
     kernel: Kernel,
     file: (INodeNo, Credentials),
     refresh: Arc<Refresh>,
 }
 
-impl<C: Backend> Fuse<C> {
+impl Fuse {
     /// A call that sets this lock.
     pub(super) fn refreshing(
         &self,
@@ -48,9 +48,9 @@ impl<C: Backend> Fuse<C> {
     }
 }
 
-impl<C: Backend> Check<C> {
+impl Check {
     fn begin(
-        volume: &Volume<C>,
+        volume: &Volume,
         kernel: &Kernel,
         file: &(INodeNo, Credentials),
         refresh: &Arc<Refresh>,
@@ -76,7 +76,7 @@ impl<C: Backend> Check<C> {
     }
 }
 
-impl<C: Backend> Drop for Check<C> {
+impl Drop for Check {
     fn drop(&mut self) {
         Self::begin(&self.volume, &self.kernel, &self.file, &self.refresh);
     }

@@ -14,7 +14,7 @@ use fuser::{
 use super::asked::Asked;
 use super::{Fuse, GENERATION, convert, page_cache};
 use crate::calls::{Node, OpenHow, Place, Requester, Volume};
-use crate::session::{Backend, Completion, Error};
+use crate::session::{Completion, Error};
 use crate::stats::Kind;
 
 /// The process that sent a request.
@@ -57,8 +57,8 @@ pub(super) fn place(parent: INodeNo, name: &OsStr) -> Place {
 }
 
 /// Tells the kernel what a name stands for.
-pub(super) fn entry<C: Backend>(
-    volume: &Volume<C>,
+pub(super) fn entry(
+    volume: &Volume,
     reply: ReplyEntry,
     place: Place,
     attributes: &Attributes,
@@ -78,7 +78,7 @@ pub(super) fn entry<C: Backend>(
     reply.entry_with_ttls(&of_attributes, &of_name, &attributes, GENERATION);
 }
 
-impl<C: Backend> Fuse<C> {
+impl Fuse {
     /// Begins a call and passes its result to `reply`.
     pub(super) fn call<T: 'static>(
         &self,

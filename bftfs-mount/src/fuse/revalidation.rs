@@ -14,10 +14,10 @@ use super::asked::Asked;
 use super::replies::{number, place, process};
 use super::{Fuse, convert, page_cache};
 use crate::calls::{OpenHow, Place, ReadHow, Requester};
-use crate::session::{Backend, Completion, Error};
+use crate::session::{Completion, Error};
 use crate::stats::Kind;
 
-impl<C: Backend> Fuse<C> {
+impl Fuse {
     /// A call that changes these files, perhaps even if it fails. The kernel drops only some of
     /// their attributes by itself, and would keep those of a reply that is under way.
     pub(super) fn changing<T: 'static, const N: usize>(

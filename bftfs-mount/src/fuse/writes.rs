@@ -13,13 +13,13 @@ use super::replies::process;
 use super::{Extent, Fuse, convert};
 use crate::calls::WriteTo;
 use crate::session::wire::Written;
-use crate::session::{Backend, Completion, Error};
+use crate::session::{Completion, Error};
 use crate::stats::Kind;
 
 /// A write of so many bytes is one operation, whatever groups its user has.
 const ATOMIC_BYTES_MAX: usize = 1000 << 10;
 
-impl<C: Backend> Fuse<C> {
+impl Fuse {
     pub(super) fn write_file(
         &self,
         request: &Asked<'_>,
@@ -44,7 +44,10 @@ impl<C: Backend> Fuse<C> {
         let call = self.call(request, Kind::Write, move |result: Result<Written, _>| {
             if let Some((last_pages, ticket)) = started {
                 // After a loss, such a write does not tell that it has failed.
-                let is_written = || result.is_ok() && volume.connection().losses(Ino(ino.0)) == 0;
+                let is_written = || {
+                    result.is_ok()
+                        && volume.connection().files(|files| files.losses(Ino(ino.0))) == 0
+                };
                 last_pages.write_ends(ticket, is_written);
             }
             let stored = result.as_ref().map_or(0, |written| i64::from(written.count));
@@ -86,8 +89,8 @@ impl<C: Backend> Fuse<C> {
     ) -> Completion<Written> {
         // An append that returns at once only guesses the attributes.
         if !self.volume.attribute_cache().has_copies()
-            || self.volume.connection().has_async_append()
-            || self.volume.connection().has_async_write()
+            || self.volume.connection().files(|files| files.has_async_append())
+            || self.volume.connection().files(|files| files.has_async_write())
         {
             return self.changing([node], call);
         }
@@ -116,10 +119,14 @@ impl<C: Backend> Fuse<C> {
         }
         let (volume, ino, asked) = (self.volume.clone(), Ino(node.0), Instant::now());
         // What was sent earlier may be outdated.
-        drop(volume.connection().take_written(ino));
+        drop(volume.connection().files(|files| files.take_written(ino)));
         let kernel = self.kernel.clone();
         call.map(move |result| {
-            match volume.connection().take_written(ino).filter(|_| result.is_ok()) {
+            match volume
+                .connection()
+                .files(|files| files.take_written(ino))
+                .filter(|_| result.is_ok())
+            {
                 Some((after, start)) => {
                     volume.attribute_cache().written(&after, start.as_deref(), asked);
                 }

@@ -15,9 +15,9 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
 
+use super::Connection;
 use super::signals::{Ending, ending};
 use super::timer::{Ticket, Timer};
-use super::{Backend, Connection};
 
 /// The age at which a call is late. Most are answered earlier, and their threads are never looked
 /// at.
@@ -44,8 +44,8 @@ pub(super) trait Watched: Send + Sync {
 }
 
 /// Calls without an answer.
-pub(super) struct ThreadWatch<C> {
-    connection: Connection<C>,
+pub(super) struct ThreadWatch {
+    connection: Connection,
     timer: Arc<Timer>,
     table: Mutex<Table>,
 }
@@ -101,8 +101,8 @@ impl Table {
     }
 }
 
-impl<C: Backend> ThreadWatch<C> {
-    pub(super) fn new(connection: &Connection<C>, timer: &Arc<Timer>) -> Self {
+impl ThreadWatch {
+    pub(super) fn new(connection: &Connection, timer: &Arc<Timer>) -> Self {
         Self { connection: connection.clone(), timer: Arc::clone(timer), table: Mutex::default() }
     }
 

@@ -7,8 +7,6 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use bftfs_client::{Backend, Connection, Done, undelegated};
-use bftfs_file_client::AnswerStore;
 use bftfs_fs::{Call, Credentials, FileSystem, Ino, Operation, SetAttributes};
 use bftfs_proto::client::{ClientEvent, Failure, How};
 use bftfs_proto::config::OPERATION_BYTES_MAX;
@@ -17,6 +15,7 @@ use bftfs_proto::types::{ClientId, ReplicaId, Seq, SessionId, Wall};
 use bftfs_state::Tree;
 use bytes::Bytes;
 
+use crate::backend::{Backend, Done};
 use crate::setting::Setting;
 
 /// The capacity in bytes and inodes, more than the tests need.
@@ -30,11 +29,6 @@ type Listener = Box<dyn Fn(ClientEvent) + Send>;
 
 /// Which operation to wait for, and what to do before it is executed.
 type Hook = (fn(&Operation) -> bool, Box<dyn FnOnce() + Send>);
-
-/// A connection to `backend` that sends every call to it.
-pub(crate) fn direct<B: Backend>(backend: B) -> Connection<B> {
-    Connection::with_backend(backend, undelegated(Duration::from_secs(86_400)))
-}
 
 /// A cluster. Each clone has a session of its own, like the mounts of several machines.
 #[derive(Debug)]
@@ -321,12 +315,6 @@ impl Backend for Double {
         0
     }
 
-    fn withdraw(&self, _: u64) {
-        // Operations that were sent are executed all the same.
-    }
-}
-
-impl AnswerStore for Double {
     /// A cache that has everything, and is never stale. Its promises end with an outage, except in
     /// tests that make their mounts themselves: these have one write behind meanwhile.
     fn lookup(&self, operation: &Bytes) -> Option<Bytes> {

@@ -162,7 +162,7 @@ fn nor_what_an_entry_of_an_acl_could_deny() {
 fn nor_the_snapshots_of_a_directory_below_the_root() {
     need_fuse!();
     let mount = Mounted::with_option(&Double::default(), Mode::Relatime, "default_permissions");
-    mount.behind.show_snapshots("past".into());
+    mount.behind.files(|files| files.show_snapshots("past".into()));
     let find = |parent, name: &[u8]| call(|then| mount.volume.lookup(UNSEEN, parent, name, then));
     for (directory, error) in [(ROOT.0, Error::NOENT), (make(&mount, "d/", 0o755), Error::ACCESS)] {
         let list = find(directory, b"past").expect("it always exists");

@@ -22,7 +22,7 @@ const EIO: &str = "error 5";
 struct Holder {
     double: Double,
     mount: Mounted,
-    behind: Connection<Double>,
+    behind: Connection,
     directory: Ino,
 }
 
@@ -145,7 +145,10 @@ fn locks_are_taken_and_released_after_the_changes_before_them() {
         let mut program = Locker::with(&holder.mount.at(name));
         for order in ["set 3 w 0 0", "set 3 u 0 1", "close 3"] {
             assert_eq!(pwrite(&file, b"x", 0), Ok(1));
-            assert!(holder.behind.owns(holder.directory) && holder.behind.status().unsent > 0);
+            assert!(
+                holder.behind.files(|files| files.owns(holder.directory))
+                    && holder.behind.status().unsent > 0
+            );
             assert_eq!(program.ask(order), "ok");
             assert_eq!(holder.behind.status().unsent, 0, "{name}: {order}");
         }
@@ -181,5 +184,5 @@ fn a_user_with_the_most_groups_writes_a_mebibyte_at_once() {
         assert!(output.status.success(), "{name}: {output:?}");
         assert!(fs::read(target).expect("read") == contents, "{name}");
     }
-    assert!(holder.behind.owns(holder.directory));
+    assert!(holder.behind.files(|files| files.owns(holder.directory)));
 }

@@ -3,6 +3,7 @@
 mod acl;
 mod actimeo;
 mod actimeo_overlaps;
+mod backend;
 mod costs;
 mod double;
 mod effort;

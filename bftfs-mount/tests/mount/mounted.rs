@@ -18,6 +18,7 @@ use bftfs_mount::stats::Stats;
 use bftfs_proto::client::{ClientEvent, How};
 use tempfile::TempDir;
 
+use crate::backend::Driver;
 use crate::double::{Double, Session};
 use crate::setting::Setting;
 
@@ -40,9 +41,9 @@ pub(crate) struct Mounted {
     /// That directory, if it is delegated again and again, and the number of paths made in it.
     existing: Option<(Ino, AtomicU32)>,
     session: Option<JoinHandle<io::Result<()>>>,
-    pub(crate) behind: Connection<Double>,
+    pub(crate) behind: Connection,
     pub(crate) stats: Arc<Stats>,
-    pub(crate) volume: Volume<Double>,
+    pub(crate) volume: Volume,
     pub(crate) replicas: Session,
 }
 
@@ -69,7 +70,7 @@ macro_rules! need_fuse {
 pub(crate) use need_fuse;
 
 /// A new session of `double`. It writes behind if it has a time after which it sends changes.
-fn connect(double: &Double, commit_nanos: Option<u64>) -> (Connection<Double>, Session) {
+fn connect(double: &Double, commit_nanos: Option<u64>) -> (Connection, Session) {
     let double = double.clone();
     let replicas = double.session();
     let settings = BehindSettings {
@@ -78,19 +79,19 @@ fn connect(double: &Double, commit_nanos: Option<u64>) -> (Connection<Double>, S
         patience_nanos: DAY_NANOS,
         bytes_max: 1 << 30,
     };
-    let behind = Connection::with_backend(double, settings);
-    let listener = behind.clone();
-    replicas.listen(Box::new(move |news| listener.handle(&news)));
+    let driver = Driver::start(double, settings);
+    let behind = driver.connection();
+    replicas.listen(Box::new(move |event| driver.tell(event)));
     (behind, replicas)
 }
 
 /// Has an operation ordered. `None` if it fails.
-fn order(behind: &Connection<Double>, operation: Operation) -> Option<Response> {
+fn order(behind: &Connection, operation: Operation) -> Option<Response> {
     behind.call(Call { credentials: Credentials::default(), operation }, How::Ordered).ok()?.ok()
 }
 
 /// Makes the directory for the test, unless an earlier mount has.
-fn make_work(behind: &Connection<Double>) -> Option<Ino> {
+fn make_work(behind: &Connection) -> Option<Ino> {
     match order(behind, Operation::Mkdir { parent: ROOT, name: WORK.into(), mode: 0o755 })? {
         Response::Attributes(made) => Some(made.ino),
         other => panic!("mkdir returns {other:?}"),
@@ -123,13 +124,16 @@ impl Mounted {
             mount.existing = made.map(|work| (work, AtomicU32::new(0)));
             made
         };
-        assert!(made.is_none_or(|work| mount.behind.owns(work)), "the first mount writes behind");
+        assert!(
+            made.is_none_or(|work| mount.behind.files(|files| files.owns(work))),
+            "the first mount writes behind"
+        );
         mount
     }
 
     /// A mount with the default options: it caches and writes behind. It has a delegated directory
     /// `new`. Time alone sends no change, so a test can tell what a call has sent.
-    pub(crate) fn by_default(double: &Double) -> (Self, Connection<Double>) {
+    pub(crate) fn by_default(double: &Double) -> (Self, Connection) {
         let mount = Self::serve(double, Mode::Relatime, &[], Some(DAY_NANOS));
         std::fs::create_dir(mount.at("new")).expect("mkdir");
         let behind = mount.behind.clone();
@@ -176,8 +180,9 @@ impl Mounted {
         if let Some((work, paths)) = &self.existing {
             let paths = paths.fetch_add(1, Ordering::Relaxed);
             let is_due = paths < 16 || paths.is_power_of_two();
-            if is_due && self.behind.owns(*work) && self.replicas.is_served() {
-                self.behind.handle(&ClientEvent::Nudge(work.0.to_le_bytes().to_vec().into()));
+            if is_due && self.behind.files(|files| files.owns(*work)) && self.replicas.is_served() {
+                let event = &ClientEvent::Nudge(work.0.to_le_bytes().to_vec().into());
+                self.behind.step(|files, now, cache| files.handle(now, event, cache));
                 self.ask_for(*work);
             }
         }

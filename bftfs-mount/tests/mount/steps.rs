@@ -3,10 +3,9 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, mpsc};
-use std::time::Duration;
 
-use bftfs_client::{Backend, Connection, Done, undelegated};
-use bftfs_file_client::{AnswerStore, BehindSettings};
+use bftfs_client::Connection;
+use bftfs_file_client::{BehindSettings, FileClient};
 use bftfs_fs::{
     Allocation, Attributes, Call, Credentials, Ino, Operation, Response, SetAttributes, Sought,
     access, encode_outcome,
@@ -16,7 +15,8 @@ use bftfs_mount::session::{Completion, Error, Mode};
 use bftfs_proto::client::How;
 use bytes::Bytes;
 
-use crate::double::{Double, direct};
+use crate::backend::{Backend, Done, Driver, direct};
+use crate::double::Double;
 
 const ROOT: Requester = Requester { pid: 0, uid: 0, gid: 0 };
 /// The size of the file. No stack has room for a frame for each of its bytes.
@@ -29,7 +29,7 @@ struct Bytewise {
     /// The operations so far, and after how many the file loses changes.
     steps: AtomicU64,
     lost_after: u64,
-    connection: Arc<OnceLock<Connection<Self>>>,
+    connection: Arc<OnceLock<Connection>>,
 }
 
 impl Bytewise {
@@ -42,21 +42,19 @@ impl Bytewise {
         let chmod = call(Operation::Setattr { ino: self.file.ino, set, open: false });
         connection.clone().submit(mkdir, How::Ordered, move |_| {
             connection.submit(chmod, How::Ordered, drop);
-            connection.abandon();
+            connection.step(FileClient::abandon);
             assert_eq!(connection.status().lost, 1);
             then();
         });
     }
 }
 
-impl AnswerStore for Bytewise {
+impl Backend for Bytewise {
     /// Every delegation stands.
     fn lookup(&self, _: &Bytes) -> Option<Bytes> {
         Some(encode_outcome(&Ok(Response::Done)))
     }
-}
 
-impl Backend for Bytewise {
     fn submit(&self, operation: Bytes, _: How, done: Done) -> u64 {
         let operation = Call::decode(&operation).expect("a call").operation;
         let response = if let Operation::Seek { offset, .. } | Operation::Allocate { offset, .. } =
@@ -80,8 +78,6 @@ impl Backend for Bytewise {
         }
         0
     }
-
-    fn withdraw(&self, _: u64) {}
 }
 
 fn call<T: Send + 'static>(begin: impl FnOnce(Completion<T>)) -> Result<T, Error> {
@@ -91,7 +87,7 @@ fn call<T: Send + 'static>(begin: impl FnOnce(Completion<T>)) -> Result<T, Error
 }
 
 /// The file, open: its volume, number and handle.
-fn open(lost_after: u64) -> (Volume<Bytewise>, u64, u64) {
+fn open(lost_after: u64) -> (Volume, u64, u64) {
     let real = Volume::new(direct(Double::default()), Mode::RoLookup);
     let file =
         call(|then| real.mknod(ROOT, 1, b"f", (bftfs_fs::FileType::Regular, 0o644), 0, then))
@@ -103,20 +99,20 @@ fn open(lost_after: u64) -> (Volume<Bytewise>, u64, u64) {
         delegates: true,
         commit_nanos,
         bytes_max,
-        ..undelegated(Duration::from_secs(86_400))
+        ..BehindSettings::direct(commit_nanos)
     };
-    let connection = shared.get_or_init(|| Connection::with_backend(bytewise, settings));
+    let connection = shared.get_or_init(|| Driver::start(bytewise, settings).connection());
     let volume = Volume::new(connection.clone(), Mode::RoLookup);
     let how = OpenHow { mask: access::READ | access::WRITE, ..OpenHow::default() };
     let handle = call(|then| volume.open(ROOT, file.ino.0, how, then)).expect("open");
     (volume, file.ino.0, handle)
 }
 
-fn punch(volume: &Volume<Bytewise>, handle: u64) -> Result<(), Error> {
+fn punch(volume: &Volume, handle: u64) -> Result<(), Error> {
     call(|then| volume.allocate(handle, 0, SIZE, Allocation::Punch, then))
 }
 
-fn cut(volume: &Volume<Bytewise>, ino: u64, handle: u64) -> Result<u64, Error> {
+fn cut(volume: &Volume, ino: u64, handle: u64) -> Result<u64, Error> {
     let set = SetAttributes { size: Some(1), ..SetAttributes::default() };
     call(|then| volume.setattr(ROOT, ino, Some(handle), set, then)).map(|cut| cut.size)
 }

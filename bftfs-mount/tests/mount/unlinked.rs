@@ -9,7 +9,8 @@ use bftfs_fs::{Ino, access};
 use bftfs_mount::calls::{OpenHow, Requester, Volume};
 use bftfs_mount::session::{Error, Mode};
 
-use crate::double::{Double, direct};
+use crate::backend::direct;
+use crate::double::Double;
 use crate::kernel::eventually;
 use crate::mounted::{Mounted, need_fuse};
 use crate::setting::{Setting, in_every_setting};
@@ -212,7 +213,7 @@ fn a_file_opened_while_another_mount_unlinks_it_is_kept_or_stale() {
     };
     let double = Double::default();
     // The mounts renew when they are told to, and once more after unlinked files were reported.
-    let renew = |volume: &Volume<Double>| {
+    let renew = |volume: &Volume| {
         call(|then| volume.session().keep(Duration::from_secs(1000), then)).expect("renewed");
         thread::sleep(4 * RENEWAL);
     };

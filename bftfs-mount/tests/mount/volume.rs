@@ -7,15 +7,14 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use bftfs_client::{Backend, Done};
-use bftfs_file_client::AnswerStore;
 use bftfs_fs::{Call, Ino, Operation, Response, SetAttributes, Sought, access};
 use bftfs_mount::calls::{OpenHow, Policy, Requester, Volume, WriteTo};
 use bftfs_mount::session::{Completion, Error, Mode};
 use bftfs_proto::client::{ClientEvent, Failure, How};
 use bytes::Bytes;
 
-use crate::double::{Double, direct};
+use crate::backend::{Backend, Done, direct};
+use crate::double::Double;
 use crate::kernel::eventually;
 use crate::timing::bound;
 
@@ -59,8 +58,6 @@ impl std::fmt::Debug for Queue {
     }
 }
 
-impl AnswerStore for Held {}
-
 impl Backend for Held {
     fn submit(&self, operation: Bytes, how: How, done: Done) -> u64 {
         let mut queue = self.queue.lock().expect("lock");
@@ -81,11 +78,11 @@ impl Backend for Held {
 }
 
 impl Held {
-    fn new() -> (Self, Volume<Self>) {
+    fn new() -> (Self, Volume) {
         Self::in_mode(Mode::RoLookup)
     }
 
-    fn in_mode(mode: Mode) -> (Self, Volume<Self>) {
+    fn in_mode(mode: Mode) -> (Self, Volume) {
         let held = Self { double: Arc::default(), queue: Arc::default() };
         (held.clone(), Volume::new(direct(held), mode))
     }
@@ -146,7 +143,7 @@ pub(crate) fn call<T: Send + 'static>(ask: impl FnOnce(Completion<T>)) -> Result
     wait(&answer)
 }
 
-fn create(volume: &Volume<Held>, name: &[u8]) -> (u64, u64) {
+fn create(volume: &Volume, name: &[u8]) -> (u64, u64) {
     let (attributes, handle) =
         call(|then| volume.create(ROOT, 1, name, 0o644, BOTH, then)).expect("create");
     (attributes.ino.0, handle)
@@ -228,7 +225,7 @@ fn unused_orphans_are_released_together() {
 }
 
 /// Makes a file with `O_TMPFILE` and names it. Returns its number and its handle.
-fn publish(volume: &Volume<Held>, name: &[u8]) -> (u64, u64) {
+fn publish(volume: &Volume, name: &[u8]) -> (u64, u64) {
     let (made, handle) = call(|then| volume.tmpfile(ROOT, 1, 0o644, BOTH, then)).expect("tmpfile");
     call(|then| volume.link(ROOT, made.ino.0, 1, name, then)).expect("link");
     (made.ino.0, handle)
@@ -398,7 +395,8 @@ fn orphans_of_an_unlink_that_timed_out_are_released() {
         // The replicas execute it all the same, and report that later.
         let hears = volume.clone();
         let late = move |result: Result<Bytes, _>| {
-            hears.session().handle(&ClientEvent::Late(result.expect("done")));
+            let event = ClientEvent::Late(result.expect("done"));
+            hears.connection().step(|files, now, cache| files.handle(now, &event, cache));
         };
         held.double.submit(operation, how, Box::new(late));
         if is_open {
@@ -432,13 +430,11 @@ fn a_cached_lookup_fetches_the_attributes_of_its_directory_once() {
 #[derive(Debug)]
 struct KnowsNames(Held);
 
-impl AnswerStore for KnowsNames {
+impl Backend for KnowsNames {
     fn lookup(&self, key: &Bytes) -> Option<Bytes> {
         matches!(Call::decode(key).ok()?.operation, Operation::Lookup { .. }).then(Bytes::new)
     }
-}
 
-impl Backend for KnowsNames {
     fn submit(&self, operation: Bytes, how: How, done: Done) -> u64 {
         self.0.submit(operation, how, done)
     }

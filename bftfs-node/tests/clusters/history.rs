@@ -3,8 +3,8 @@
 use std::fs;
 use std::process::Command;
 
+use bftfs_client::ClientHandle;
 use bftfs_fs::{Errno, Operation, decode_outcome};
-use bftfs_net::ClientHandle;
 use bftfs_proto::client::How;
 
 use crate::level4::Terms;
@@ -76,7 +76,7 @@ pub(crate) fn assert_enforced(client: &ClientHandle, seen: &Seen) {
     let write = |ino, append| Operation::Write { ino, offset: 0, append, data: "line".into() };
     let unlink = Operation::Unlink { parent, name: "log".into(), keep: false };
     let errors = [unlink, write(log, false), write(frozen, true), write(log, true)].map(|change| {
-        let result = client.call_blocking(call(change), How::Ordered, PATIENCE).unwrap();
+        let result = client.call(call(change), How::Ordered, PATIENCE).unwrap();
         decode_outcome(&result).unwrap().err()
     });
     assert_eq!(errors, [Some(Errno::EPERM), Some(Errno::EPERM), Some(Errno::EPERM), None]);

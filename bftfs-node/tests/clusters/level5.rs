@@ -6,9 +6,9 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use bftfs_certs::{Subject, cluster_path, leaf_paths, renew_id};
+use bftfs_client::ClientHandle;
 use bftfs_dev::wait_until;
 use bftfs_fs::{Errno, Operation, ROOT, Response, decode_outcome};
-use bftfs_net::ClientHandle;
 use bftfs_ops::OperatorCommand;
 use bftfs_proto::client::How;
 
@@ -79,10 +79,10 @@ impl Recorded {
         let ca = self.path("ca");
         let (certificate, key) = leaf_paths(&ca, &Subject::Client("carol".into()));
         let client = ClientHandle::spawn(&cluster_path(&ca), &certificate, &key).unwrap();
-        let readiness = client.ready_blocking(PATIENCE);
+        let readiness = client.ready(PATIENCE);
         assert!(readiness.is_ready(), "{readiness}");
         let mkdir = call(Operation::Mkdir { parent: ROOT, name: "new".into(), mode: 0o700 });
-        let result = client.call_blocking(mkdir, How::Ordered, PATIENCE).unwrap();
+        let result = client.call(mkdir, How::Ordered, PATIENCE).unwrap();
         assert_eq!(decode_outcome(&result).unwrap(), Err(Errno::EROFS));
     }
 }

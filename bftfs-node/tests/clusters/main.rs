@@ -15,10 +15,10 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use bftfs_certs::{Subject, cluster_path, former_cluster_path, joint, leaf_paths, renew_id};
+use bftfs_client::ClientHandle;
 use bftfs_config::ClusterFile;
 use bftfs_dev::{free_ports, wait_until};
 use bftfs_fs::{Call, Credentials, FileSystem, LEVEL, Operation, Response, decode_outcome};
-use bftfs_net::ClientHandle;
 use bftfs_node_server::startup::{Node, Paths};
 use bftfs_ops::{OperatorCommand, ask};
 use bftfs_proto::client::How;
@@ -376,10 +376,10 @@ fn goes_on_in_place(release: &str) {
 
     let (certificate, key) = leaf_paths(&ca, &Subject::Client("admin".into()));
     let client = ClientHandle::spawn(&cluster_path(&ca), &certificate, &key).unwrap();
-    let readiness = client.ready_blocking(PATIENCE);
+    let readiness = client.ready(PATIENCE);
     assert!(readiness.is_ready(), "{readiness}");
     let seen = cluster.see(&|operation| {
-        let result = client.call_blocking(call(operation), How::Read, PATIENCE).unwrap();
+        let result = client.call(call(operation), How::Read, PATIENCE).unwrap();
         decode_outcome(&result).unwrap().unwrap()
     });
     cluster.assert_whole(&seen);

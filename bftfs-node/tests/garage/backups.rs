@@ -5,9 +5,9 @@ use std::os::unix::process::ExitStatusExt as _;
 use std::path::Path;
 
 use bftfs_certs::renew_id;
+use bftfs_client::ClientHandle;
 use bftfs_dev::{DevCluster, UpOptions};
 use bftfs_fs::{Call, Credentials, Ino, Operation, ROOT, decode_outcome};
-use bftfs_net::ClientHandle;
 use bftfs_node_server::bucket::BackupSettings;
 use bftfs_proto::client::How;
 use rustix::fs::{CWD, Mode, mkfifoat};
@@ -109,7 +109,7 @@ fn use_backups(is_encrypted: bool) -> usize {
     let client = ClientHandle::spawn(&file, &certificate, &key).unwrap();
     let call = |operation| {
         let call = Call { credentials: Credentials::default(), operation }.encode();
-        let result = client.call_blocking(call, How::Ordered, Duration::from_mins(5));
+        let result = client.call(call, How::Ordered, Duration::from_mins(5));
         decode_outcome(&result.unwrap()).unwrap().unwrap();
     };
     let (name, mode, mask, exclusive, truncate) = (MARK.into(), 0o644, 0, true, false);

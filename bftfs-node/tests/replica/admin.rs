@@ -54,7 +54,7 @@ fn listed(cluster: &Cluster, name: &str) -> Value {
 fn told(client: &ClientHandle) -> Outcome {
     let operation = Operation::Lookup { parent: ROOT, name: Bytes::from_static(b"hers") };
     let call = Call { credentials: Credentials::default(), operation }.encode();
-    match client.call_blocking(call, How::Read, timing::bound(PATIENCE)) {
+    match client.call(call, How::Read, timing::bound(PATIENCE)) {
         Ok(answer) => decode_outcome(&answer).unwrap(),
         Err(failure) => {
             assert_eq!(failure, Failure::Refused);
@@ -81,7 +81,7 @@ fn a_client_is_admitted_confined_and_revoked_and_a_restart_keeps_it() {
     assert!(twice.contains("already belongs to client 3"), "{twice}");
 
     let mut carol = ClientHandle::spawn(&file, &certificate, &key).unwrap();
-    assert!(carol.ready_blocking(PATIENCE).is_ready());
+    assert!(carol.ready(PATIENCE).is_ready());
     assert_eq!(lookup(&carol, "outside"), Err(Errno::ENOENT));
     assert_eq!(mkdir(&carol, "d"), Err(Errno::EROFS));
     let said = done(&cluster, &["set", "carol", "--uids", "0,7-9"]);
@@ -99,13 +99,13 @@ fn a_client_is_admitted_confined_and_revoked_and_a_restart_keeps_it() {
     done(&cluster, &set);
     let old =
         std::mem::replace(&mut carol, ClientHandle::spawn(&file, &certificate, &key).unwrap());
-    assert!(carol.ready_blocking(PATIENCE).is_ready());
+    assert!(carol.ready(PATIENCE).is_ready());
     assert_eq!(lookup(&carol, "outside"), Err(Errno::ENOENT));
     assert_eq!(told(&old), Err(Errno::EACCES));
 
     (0..4).for_each(|id| cluster.kill(id));
     cluster.start_all();
-    assert!(carol.ready_blocking(PATIENCE).is_ready());
+    assert!(carol.ready(PATIENCE).is_ready());
     assert_eq!(lookup(&carol, "outside"), Err(Errno::ENOENT));
     assert_eq!(listed(&cluster, "carol")["rule"]["uids"][1]["last"], 9);
     done(&cluster, &["revoke", "3"]);
@@ -126,7 +126,7 @@ fn a_client_is_admitted_confined_and_revoked_and_a_restart_keeps_it() {
     assert!(said.contains("was revoked and its rule deleted: give a complete rule"), "{said}");
     let whole = "--read-write --subtree / --uids any --gids any --squash none";
     done(&cluster, &[&["set", "alice"][..], &whole.split(' ').collect::<Vec<_>>()].concat());
-    assert!(again.ready_blocking(PATIENCE).is_ready());
+    assert!(again.ready(PATIENCE).is_ready());
     assert!(lookup(&again, "hers").is_ok());
 }
 
@@ -429,7 +429,7 @@ fn a_restart_does_not_bring_back_a_revocation_that_was_undone() {
     }
     let operation = Operation::Lookup { parent: ROOT, name: Bytes::from_static(b"hers") };
     let call = Call { credentials: Credentials::default(), operation }.encode();
-    let called = alice.call_blocking(call, How::Ordered, Duration::from_secs(1));
+    let called = alice.call(call, How::Ordered, Duration::from_secs(1));
     assert_eq!(called, Err(Failure::Deadline), "there is no quorum, and she has access");
     (0..3).for_each(|id| cluster.start_one(id));
     assert!(told(&alice).is_ok());

@@ -14,12 +14,9 @@ fn hold(holder: &ClientHandle, name: &'static str) -> (Ino, Receiver<()>) {
         panic!("the directory is not delegated")
     };
     let (nudged, nudges) = mpsc::channel();
-    holder.listen(Box::new(move |event| {
-        if matches!(event, ClientEvent::Nudge(it) if nudged_delegation(&it) == Some(attributes.ino))
-        {
-            let _heard = nudged.send(());
-        }
-    }));
+    let is_it = move |event: &ClientEvent| matches!(event, ClientEvent::Nudge(it) if nudged_delegation(it) == Some(attributes.ino));
+    let events = holder.connection().events();
+    std::thread::spawn(move || events.iter().filter(is_it).try_for_each(|_| nudged.send(())));
     (attributes.ino, nudges)
 }
 

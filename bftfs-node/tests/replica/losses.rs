@@ -45,7 +45,7 @@ fn a_replica_catches_up_without_lost_contents_and_gets_them_when_they_are_back()
     let (ino, touch) = (ino(&client, "lost"), Touch::Never);
     let operation = Operation::Read { ino, offset: 0, length: 1, touch };
     let call = Call { credentials: Credentials::default(), operation }.encode();
-    client.call_blocking(call, How::Read, Duration::from_secs(1)).unwrap_err();
+    client.call(call, How::Read, Duration::from_secs(1)).unwrap_err();
     mkdir(&client, "after").unwrap();
     assert_eq!(read(&client, "intact", How::Read), Ok(contents("intact")));
 

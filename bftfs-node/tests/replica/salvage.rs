@@ -269,11 +269,8 @@ fn salvage_makes_up_no_acl() {
         if is_removed {
             let credentials = Credentials { uid: 256, gid: 256, groups: Vec::new() };
             let operation = Operation::Mkdir { parent: dir, name: "allowed".into(), mode: 0o755 };
-            let made = client.call_blocking(
-                Call { credentials, operation }.encode(),
-                How::Ordered,
-                PATIENCE,
-            );
+            let made =
+                client.call(Call { credentials, operation }.encode(), How::Ordered, PATIENCE);
             decode_outcome(&made.unwrap()).unwrap().unwrap();
             call(&client, Operation::Removexattr { ino: dir, name: ACL.into() }, How::Ordered)
                 .unwrap();

@@ -3,8 +3,8 @@
 
 use std::time::{Duration, Instant};
 
+use bftfs_client::ClientHandle;
 use bftfs_fs::{Errno, Ino, Operation, ROOT, Response, access};
-use bftfs_net::ClientHandle;
 use bftfs_proto::client::How;
 use bftfs_proto::config::CLIENT_SESSIONS_MAX;
 use bytes::Bytes;
@@ -49,7 +49,7 @@ fn a_closed_session_releases_only_its_own_files() {
             let leaves = cluster.client("alice");
             let file = keep_a_file(&leaves, "gone");
             assert!(lives(&stays, file));
-            assert!(leaves.close_blocking());
+            assert!(leaves.close());
             assert!(!lives(&stays, file), "at once");
         }
         let dropped = cluster.client("alice");

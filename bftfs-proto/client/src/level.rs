@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use bftfs_fs::history::HistoryQuestion;
 use bftfs_fs::{Call, Credentials, Errno, Operation};
 
-use crate::{Backend, ConnectError, Connection};
+use crate::{ConnectError, Connection};
 
 /// That of release 0.5.0.
 const LEVEL_NEEDED: u32 = 5;
@@ -16,10 +16,7 @@ const PAUSE: Duration = Duration::from_millis(250);
 ///
 /// # Errors
 /// If the cluster is still below it after `patience`, or gives no answer.
-pub fn await_level(
-    connection: &Connection<impl Backend>,
-    patience: Duration,
-) -> Result<(), ConnectError> {
+pub fn await_level(connection: &Connection, patience: Duration) -> Result<(), ConnectError> {
     // It is new at that level, which replicas check before any right.
     let operation = Operation::AskHistory(HistoryQuestion::RequestsUpTo(LEVEL_NEEDED));
     let (call, began) = (Call { credentials: Credentials::default(), operation }, Instant::now());

@@ -12,20 +12,21 @@
 #![doc = include_str!("../examples/shared_log.rs")]
 //! ```
 //!
-//! Below them, a [`Connection`] takes calls from any thread. It drives a
-//! [`FileClient`](bftfs_file_client::FileClient), which tries delegation, cache and replicas in
-//! turn.
+//! Below them, a [`ClientHandle`] runs a [`ClientHost`](bftfs_file_client::ClientHost) on the links
+//! to the replicas, and its [`Connection`] takes calls from any thread. Mounts use these too.
 
-mod backend;
 mod connection;
+mod driver;
 mod files;
+mod handle;
 mod level;
-pub mod timer;
+mod readiness;
 mod unnested;
 
 pub use bftfs_fs::{Attributes, Credentials, DirectoryEntry, Errno, FileType, Operation, Response};
 
-pub use backend::{Backend, Done, Replicas};
-pub use connection::{Connection, EventListener, undelegated};
+pub use connection::{AnyClient, Connection};
 pub use files::{Cause, ConnectError, File, FileError, Files, LockMode, OpenOptions};
+pub use handle::{ClientError, ClientHandle, ClientReport, ClientSettings};
 pub use level::await_level;
+pub use readiness::Readiness;

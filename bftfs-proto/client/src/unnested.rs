@@ -7,7 +7,7 @@
 use std::cell::RefCell;
 use std::collections::VecDeque;
 
-use crate::timer::Action;
+type Action = Box<dyn FnOnce()>;
 
 thread_local! {
     /// The callbacks that wait for the one that runs on this thread, if one does.
@@ -15,7 +15,7 @@ thread_local! {
 }
 
 /// Calls `callback` now, or after the one that runs on this thread.
-pub(crate) fn unnested(callback: impl FnOnce() + Send + 'static) {
+pub(crate) fn unnested(callback: impl FnOnce() + 'static) {
     if DUE.with_borrow(Option::is_some) {
         let later: Action = Box::new(callback);
         return DUE.with_borrow_mut(|due| due.get_or_insert_default().push_back(later));

@@ -57,6 +57,8 @@ pub use self::log::{CALL_BYTES_MAX, write_bytes_max};
 pub use self::rescue::Rescue;
 pub(crate) use self::route::Route;
 
+use crate::AnswerStore;
+
 use self::appends::Appends;
 use self::cold::Ages;
 use self::credit::Credit;
@@ -70,9 +72,6 @@ use self::output::FileOutput;
 use self::pace::Pace;
 use self::terms::Terms;
 use self::waits::Waiting;
-
-/// The answer to a read, if it is cached and still true.
-pub(crate) type CachedRead<'a> = &'a dyn Fn(&Bytes) -> Option<Bytes>;
 
 /// What a mount chooses.
 #[derive(Clone, Copy, Debug)]
@@ -88,6 +87,14 @@ pub struct BehindSettings {
     /// The bytes that files may take here. With more, blocks of large files are dropped, and then
     /// the largest delegations are returned.
     pub bytes_max: u64,
+}
+
+impl BehindSettings {
+    /// Every change is at the replicas when its call ends.
+    #[must_use]
+    pub const fn direct(patience_nanos: u64) -> Self {
+        Self { delegates: false, commit_nanos: 0, patience_nanos, bytes_max: 0 }
+    }
 }
 
 /// A summary for operators.
@@ -298,7 +305,7 @@ impl WriteBehind {
         now: Mono,
         request: u64,
         result: Result<Bytes, Failure>,
-        known: CachedRead<'_>,
+        known: &dyn AnswerStore,
     ) {
         self.now = now;
         let number = request;
@@ -355,12 +362,6 @@ impl WriteBehind {
     /// The requests that have no result yet.
     pub(crate) fn requests(&self) -> impl Iterator<Item = u64> {
         self.requests.keys().copied()
-    }
-
-    /// Whether this request has no result yet.
-    #[must_use]
-    pub(crate) fn is_under_way(&self, request: u64) -> bool {
-        self.requests.contains_key(&request)
     }
 
     /// Whether this request should be submitted without a deadline, because only its answer tells
@@ -441,7 +442,7 @@ impl WriteBehind {
 
     /// The replicas closed the session: it holds nothing any more. Changes that wait here fail like
     /// those under way: they may rely on its locks.
-    pub(crate) fn session_lost(&mut self, now: Mono, known: CachedRead<'_>) {
+    pub(crate) fn session_lost(&mut self, now: Mono, known: &dyn AnswerStore) {
         (self.now, self.void_until) = (now, self.last_request);
         self.fail_changes(|_| true);
         self.lose_all_appends();
@@ -451,7 +452,7 @@ impl WriteBehind {
     }
 
     /// Gives up everything that the replicas have not confirmed, before the mount ends.
-    pub(crate) fn abandon(&mut self, now: Mono, known: CachedRead<'_>) {
+    pub(crate) fn abandon(&mut self, now: Mono, known: &dyn AnswerStore) {
         (self.now, self.settings.delegates, self.appends.is_on) = (now, false, false);
         self.appends.batching = None;
         self.lose_all_appends();
@@ -460,7 +461,7 @@ impl WriteBehind {
     }
 
     /// The time of [`Self::poll_timeout`] has come.
-    pub(crate) fn on_timeout(&mut self, now: Mono, known: CachedRead<'_>) {
+    pub(crate) fn on_timeout(&mut self, now: Mono, known: &dyn AnswerStore) {
         self.now = now;
         let retries = core::mem::take(&mut self.retries);
         let (due, later): (Vec<_>, _) = retries.into_iter().partition(|(due, _)| *due <= now);
@@ -475,7 +476,7 @@ impl WriteBehind {
         self.send_log();
     }
 
-    fn again(&mut self, submission: Submission, known: CachedRead<'_>) {
+    fn again(&mut self, submission: Submission, known: &dyn AnswerStore) {
         let ticket = submission.ticket;
         if let Some(result) = self.take(submission, known) {
             self.complete(ticket, Ok(result));

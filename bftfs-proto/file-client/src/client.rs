@@ -27,9 +27,9 @@ pub use self::calls::{FileCall, Notice, OpenId, ReadPolicy, UNKNOWN_GROUPS};
 pub use self::faults::FileFault;
 pub use self::session::{is_of_snapshots, lists_snapshots};
 pub use self::sources::AnswerStore;
+pub(crate) use self::sources::NoCache;
 
 use self::session::{Session, Step};
-use self::sources::Cache;
 
 /// See the module.
 #[derive(Debug)]
@@ -119,7 +119,12 @@ impl FileClient {
         self.behind.appends.is_on
     }
 
-    fn step<'a>(&'a mut self, now: Mono, cache: &'a dyn Cache, input: impl FnOnce(&mut Step<'a>)) {
+    fn step<'a>(
+        &'a mut self,
+        now: Mono,
+        cache: &'a dyn AnswerStore,
+        input: impl FnOnce(&mut Step<'a>),
+    ) {
         let mut step = Step::new(&mut self.session, &mut self.behind, now, cache);
         input(&mut step);
         step.finish();
@@ -132,7 +137,7 @@ impl FileClient {
         now: Now,
         ticket: u64,
         (call, policy): (FileCall, ReadPolicy),
-        cache: &impl AnswerStore,
+        cache: &dyn AnswerStore,
     ) {
         self.behind.set_clock(now);
         self.session.set_clock(now);
@@ -141,13 +146,13 @@ impl FileClient {
 
     /// Ends a call early, because its process was killed or its wait for a lock is interrupted.
     /// What was sent may still be executed. Unlocks and renewals go on.
-    pub fn cancel(&mut self, now: Mono, ticket: u64, cache: &impl AnswerStore) {
+    pub fn cancel(&mut self, now: Mono, ticket: u64, cache: &dyn AnswerStore) {
         self.step(now, cache, |step| step.cancel(ticket));
     }
 
     /// Closes a handle. Its locks, and a file without a name, are released in the background: the
     /// file a second later if it `is_sought`, because a thread has just looked it up.
-    pub fn close(&mut self, now: Mono, open: OpenId, is_sought: bool, cache: &impl AnswerStore) {
+    pub fn close(&mut self, now: Mono, open: OpenId, is_sought: bool, cache: &dyn AnswerStore) {
         self.step(now, cache, |step| step.close(open, is_sought));
     }
 
@@ -156,13 +161,13 @@ impl FileClient {
         &mut self,
         now: Mono,
         is_sought: impl Fn(Ino) -> bool,
-        cache: &impl AnswerStore,
+        cache: &dyn AnswerStore,
     ) {
         self.step(now, cache, |step| step.hasten_releases(&is_sought));
     }
 
     /// The answer to a [`Notice::Drain`].
-    pub fn drained(&mut self, now: Mono, question: LockQuestion, cache: &impl AnswerStore) {
+    pub fn drained(&mut self, now: Mono, question: LockQuestion, cache: &dyn AnswerStore) {
         self.step(now, cache, |step| step.drained(question));
     }
 
@@ -195,7 +200,7 @@ impl FileClient {
         now: Now,
         ticket: u64,
         (call, how): (Call, How),
-        cache: &impl AnswerStore,
+        cache: &dyn AnswerStore,
     ) -> Option<Outcome> {
         self.behind.set_clock(now);
         sources::submit(&mut self.behind, now.mono, ticket, (call, how), cache)
@@ -207,7 +212,7 @@ impl FileClient {
         &self,
         who: &Credentials,
         (ino, offset, length): (Ino, u64, u32),
-        cache: &impl AnswerStore,
+        cache: &dyn AnswerStore,
     ) -> Option<Bytes> {
         if self.owns(ino) || self.behind.appends.has(ino) {
             return None;
@@ -221,13 +226,13 @@ impl FileClient {
         &self,
         who: &Credentials,
         directory: Ino,
-        cache: &impl AnswerStore,
+        cache: &dyn AnswerStore,
     ) -> Option<Attributes> {
         cache.rights(who, directory).filter(|_| !self.owns(directory))
     }
 
     /// Whether a read of names or attributes needs no replicas.
-    pub fn knows(&self, call: &Call, cache: &impl AnswerStore) -> bool {
+    pub fn knows(&self, call: &Call, cache: &dyn AnswerStore) -> bool {
         sources::knows(&self.behind, call, cache)
     }
 
@@ -237,14 +242,14 @@ impl FileClient {
         now: Mono,
         request: u64,
         result: Result<Bytes, Failure>,
-        cache: &impl AnswerStore,
+        cache: &dyn AnswerStore,
     ) {
-        self.behind.answered(now, request, result, &|key| cache.lookup(key));
+        self.behind.answered(now, request, result, cache);
         self.step(now, cache, Step::note_repeated);
     }
 
     /// An event of the client below.
-    pub fn handle(&mut self, now: Mono, event: &ClientEvent, cache: &impl AnswerStore) {
+    pub fn handle(&mut self, now: Mono, event: &ClientEvent, cache: &dyn AnswerStore) {
         match event {
             ClientEvent::Nudge(about) => {
                 self.behind.ages.nudged(about);
@@ -253,8 +258,8 @@ impl FileClient {
                 }
             }
             ClientEvent::SessionLost => {
-                self.behind.session_lost(now, &|key| cache.lookup(key));
-                let void = self.behind.requests().filter(|request| self.is_void(*request));
+                self.behind.session_lost(now, cache);
+                let void = self.behind.requests().filter(|request| self.behind.is_void(*request));
                 let void: Vec<u64> = void.collect();
                 self.behind.outputs.extend(void.into_iter().map(FileOutput::Withdraw));
             }
@@ -264,8 +269,8 @@ impl FileClient {
     }
 
     /// The time of [`Self::poll_timeout`] has come.
-    pub fn on_timeout(&mut self, now: Mono, cache: &impl AnswerStore) {
-        self.behind.on_timeout(now, &|key| cache.lookup(key));
+    pub fn on_timeout(&mut self, now: Mono, cache: &dyn AnswerStore) {
+        self.behind.on_timeout(now, cache);
         self.step(now, cache, |step| step.on_timeout(now));
     }
 
@@ -292,8 +297,8 @@ impl FileClient {
     }
 
     /// Gives up everything that the replicas have not confirmed.
-    pub fn abandon(&mut self, now: Mono, cache: &impl AnswerStore) {
-        self.behind.abandon(now, &|key| cache.lookup(key));
+    pub fn abandon(&mut self, now: Mono, cache: &dyn AnswerStore) {
+        self.behind.abandon(now, cache);
         self.step(now, cache, |_| {});
     }
 
@@ -303,23 +308,22 @@ impl FileClient {
         self.session.outputs.pop_front()
     }
 
+    /// The result of this call, if it is the next output. That spares a driver its bookkeeping for
+    /// the calls that end at once.
+    pub fn take_result(&mut self, call: u64) -> Option<Result<Outcome, Failure>> {
+        self.session.collect(&mut self.behind);
+        let is_it =
+            |it: &mut _| matches!(*it, FileOutput::Complete { ticket, .. } if ticket == call);
+        match self.session.outputs.pop_front_if(is_it)? {
+            FileOutput::Complete { result, .. } => Some(result),
+            _ => None,
+        }
+    }
+
     /// When [`Self::on_timeout`] is due.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Mono> {
         self.behind.poll_timeout().into_iter().chain(self.session.poll_timeout()).min()
-    }
-
-    /// Whether this request has no result yet.
-    #[must_use]
-    pub fn is_under_way(&self, request: u64) -> bool {
-        self.behind.is_under_way(request)
-    }
-
-    /// Whether this request must be withdrawn because its session is lost. For drivers that may
-    /// carry out a [`FileOutput::Withdraw`] before its [`FileOutput::Send`].
-    #[must_use]
-    pub fn is_void(&self, request: u64) -> bool {
-        self.behind.is_void(request)
     }
 
     /// Whether a file is delegated to this client.

@@ -12,6 +12,7 @@ extern crate std;
 
 mod behind;
 mod client;
+mod host;
 mod rate;
 
 pub use behind::output::FileOutput;
@@ -22,3 +23,4 @@ pub use client::{
     AnswerStore, FileCall, FileClient, Notice, OpenId, ReadPolicy, UNKNOWN_GROUPS, is_of_snapshots,
     lists_snapshots,
 };
+pub use host::{AgreementClient, ClientHost, FILE_TICKETS, HostOutput};

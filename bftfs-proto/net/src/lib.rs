@@ -1,9 +1,7 @@
 //! Network access for the agreement: QUIC links with mutual TLS.
 //!
-//! [`Links`] carries messages between members, and [`ClientHandle`] drives the client core over
-//! links.
+//! [`Links`] carries messages between members.
 
-pub mod client;
 pub mod clock;
 pub mod compression;
 pub mod counters;
@@ -17,7 +15,6 @@ mod roots;
 pub mod tls;
 mod version;
 
-pub use client::{AnswerCache, ClientHandle};
 pub use clock::Clock;
 pub use failure::{LinkError, LinkFailure};
 #[cfg(feature = "byzantine")]

@@ -220,7 +220,10 @@ impl Links {
 
     /// With `asks_first`, each connection begins with a question for the members. It is used before
     /// [`Event::Connected`] is handled, and no answer may come before their proof.
-    pub(crate) fn start_client(
+    ///
+    /// # Errors
+    /// As [`Self::client`].
+    pub fn start_client(
         file: &ClusterFile,
         identity: &Identity,
         asks_first: bool,
@@ -321,7 +324,7 @@ impl Links {
         });
     }
 
-    /// See [`ClientHandle::enable_compression`](crate::ClientHandle::enable_compression). It has no
+    /// Has requests of more than 16 KiB sent compressed if that makes them smaller. It has no
     /// effect on the links of a replica.
     pub fn enable_compression(&self) {
         let is_client = matches!(self.shared.me, Principal::Client(_));
@@ -462,7 +465,7 @@ impl Links {
     }
 
     /// Returns how long ago a part of a large message last arrived from each replica.
-    pub(crate) fn bulk_ages(&self) -> Vec<(ReplicaId, Duration)> {
+    pub fn bulk_ages(&self) -> Vec<(ReplicaId, Duration)> {
         let peers = self.shared.peers();
         peers.replicas.iter().filter_map(|(id, to)| Some((*id, to.bulk_at()?.elapsed()))).collect()
     }

@@ -2,6 +2,8 @@
 
 #[path = "links/addresses.rs"]
 mod addresses;
+#[path = "links/clients.rs"]
+mod clients;
 #[path = "links/compression.rs"]
 mod compression;
 #[path = "links/expiry.rs"]
@@ -24,9 +26,8 @@ use std::time::Duration;
 use bftfs_certs::{Authority, Period, Subject, add_client, make_client, renew};
 use bftfs_config::identity::{Certificate, public_key};
 use bftfs_net::links::LinksError;
-use bftfs_net::{ClientHandle, Event, Standing};
+use bftfs_net::{Event, Standing};
 use bftfs_proto::Digest;
-use bftfs_proto::client::{Failure, How};
 use bftfs_proto::engine::To;
 use bftfs_proto::message::{Data, Message, Read, Tag, Vote};
 use bftfs_proto::types::{ClientId, Principal, ReplicaId, Seq, SessionId, View};
@@ -617,111 +618,4 @@ async fn a_listed_client_stays_connected_when_the_state_gets_its_key() {
     alice.links.send(To::Replicas, &read(7));
     let event = next(&mut zero).await;
     assert!(matches!(event, Event::Message(ALICE, _)), "{event:?}");
-}
-
-#[tokio::test]
-async fn a_revoked_client_is_cut_off_at_once_and_told_so() {
-    let dir = Dir::new(1);
-    let mut zero = Node::replica(&dir, 0);
-    let identity = dir.identity(&Subject::Client("alice".into()));
-    let client = ClientHandle::connect(&dir.file(), &identity).unwrap();
-    zero.connected(&[ALICE]).await;
-    let mut bob = Node::client(&dir, "bob");
-    bob.connected(&[R0]).await;
-    let how = How::Ordered;
-    let patience = Duration::from_hours(1);
-    let waiting = client.call(Bytes::new(), how, patience);
-    let revoke = async {
-        while !matches!(next(&mut zero).await, Event::Message(ALICE, _)) {}
-        zero.links.set_standings([(ClientId(1), standing(None, true))].into());
-    };
-    let both = async { tokio::join!(waiting, revoke) };
-    let (called, ()) =
-        tokio::time::timeout(bound(Duration::from_secs(10)), both).await.expect("at once");
-    assert_eq!(called, Err(Failure::Refused));
-    let refused = |counters: bftfs_net::counters::CounterReport| {
-        counters.rejects.keys().any(|why| why.contains("the access of client 1 was revoked"))
-    };
-    support::until(|| refused(zero.links.counters())).await;
-    let called = tokio::time::timeout(
-        bound(Duration::from_secs(10)),
-        client.call(Bytes::new(), how, patience),
-    )
-    .await;
-    assert_eq!(called.expect("at once"), Err(Failure::Refused));
-    bob.links.send(To::Replicas, &read(7));
-    let bobs = async { while next_message(&mut zero).await.0 == ALICE {} };
-    tokio::time::timeout(bound(Duration::from_secs(5)), bobs).await.expect("others are served");
-    // Its access is restored, and it reconnects by itself.
-    zero.links.set_standings([(ClientId(1), standing(None, false))].into());
-    assert!(client.ready(bound(Duration::from_secs(10))).await.is_ready());
-    let called = client.call(Bytes::new(), how, Duration::from_millis(200)).await;
-    assert_eq!(called, Err(Failure::Deadline), "no quorum");
-}
-
-#[tokio::test]
-async fn a_liar_and_a_laggard_do_not_take_a_clients_access_away() {
-    let dir = Dir::new(4);
-    let [liar, laggard, honest, late] = [0, 1, 2, 3].map(|id| Node::replica(&dir, id));
-    let other = dir.file().clients[&ClientId(2)].key;
-    let revoked: BTreeMap<_, _> = [(ClientId(1), standing(None, true))].into();
-    liar.links.set_standings(revoked.clone());
-    // It has not yet executed the operation that lets the client in again.
-    late.links.set_standings(revoked.clone());
-    // It has not yet executed the operation that sets the client's key.
-    laggard.links.set_standings([(ClientId(1), standing(Some(other), false))].into());
-    let identity = dir.identity(&Subject::Client("alice".into()));
-    let client = ClientHandle::connect(&dir.file(), &identity).unwrap();
-    let call = |seconds| client.call(Bytes::new(), How::Ordered, Duration::from_secs(seconds));
-    assert_eq!(call(4).await, Err(Failure::Deadline), "one of them may lie");
-    honest.links.set_standings(revoked);
-    let called = tokio::time::timeout(bound(Duration::from_secs(10)), call(3600)).await;
-    assert_eq!(called.expect("at once"), Err(Failure::Refused));
-}
-
-#[tokio::test]
-async fn a_clients_link_asks_for_the_members_before_the_client_knows_of_it() {
-    let dir = Dir::new(4);
-    let mut zero = Node::replica(&dir, 0);
-    let identity = dir.identity(&Subject::Client("alice".into()));
-    let _client = ClientHandle::connect(&dir.file(), &identity).unwrap();
-    for _ in ["the link", "the client"] {
-        assert_eq!(next_message(&mut zero).await, (ALICE, Message::AskMembers(0)));
-    }
-}
-
-#[tokio::test]
-async fn a_client_says_which_replicas_answered() {
-    let dir = Dir::new(4);
-    let _up = [Node::replica(&dir, 0), Node::replica(&dir, 1)];
-    let identity = dir.identity(&Subject::Client("alice".into()));
-    let client = ClientHandle::connect(&dir.file(), &identity).unwrap();
-    let both = async { while client.ready(Duration::from_millis(50)).await.answered.len() < 2 {} };
-    tokio::time::timeout(bound(Duration::from_millis(500)), both)
-        .await
-        .expect("two replicas answer");
-    let readiness = client.ready(Duration::from_millis(500)).await;
-    assert!(!readiness.is_ready());
-    let text = readiness.to_string();
-    assert!(text.starts_with("replicas 0, 1 answered; replica 2 did not ("), "{text}");
-    assert!(text.ends_with("; a quorum of 3 is needed"), "{text}");
-    let _third = Node::replica(&dir, 2);
-    let readiness = client.ready(bound(Duration::from_secs(10))).await;
-    assert_eq!(readiness.answered, [0, 1, 2].map(ReplicaId), "{readiness}");
-    let deadline = Duration::from_millis(200);
-    let called = client.call(Bytes::new(), How::Ordered, deadline).await;
-    assert_eq!(called, Err(Failure::Deadline), "no quorum");
-}
-
-#[test]
-fn a_client_works_on_a_thread_of_its_own() {
-    let dir = Dir::new(1);
-    let (certificate, key) = support::files(dir.path(), &Subject::Client("alice".into()));
-    let cluster = bftfs_certs::cluster_path(dir.path());
-    let client = ClientHandle::spawn(&cluster, &certificate, &key).unwrap();
-    let readiness = client.ready_blocking(Duration::from_millis(50));
-    assert!(readiness.to_string().starts_with("no replica answered; replica 0 did not ("));
-    let how = How::Ordered;
-    let called = client.call_blocking(Bytes::new(), how, Duration::from_millis(50));
-    assert_eq!(called, Err(Failure::Deadline));
 }

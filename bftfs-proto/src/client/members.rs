@@ -60,6 +60,8 @@ impl Client {
         if let Some(cache) = &mut self.cache {
             changed.keys().for_each(|id| cache.forget(*id));
         }
+        // A former machine does not speak for its successor. The others say it again.
+        self.refusing.clear();
         self.outputs.push_back(ClientOutput::Members(self.cluster.members.clone()));
         if steps.len() == MESSAGE_STEPS_MAX {
             self.ask_members(To::One(Principal::Replica(from)));

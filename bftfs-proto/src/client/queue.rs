@@ -85,6 +85,10 @@ impl Queue {
         late
     }
 
+    pub(super) fn tickets(&self) -> impl Iterator<Item = u64> {
+        self.submissions.values().filter_map(|submission| submission.ticket)
+    }
+
     /// Removes the submission with this ticket.
     pub(super) fn withdraw(&mut self, ticket: u64) -> Option<Submission> {
         let found =

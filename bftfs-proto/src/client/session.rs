@@ -5,11 +5,13 @@
 //! for it. Users need not care: an idle client uses its session by ordering an empty operation,
 //! which no service carries out.
 
+use alloc::collections::BTreeSet;
+
 use bytes::Bytes;
 
 use crate::config::{SESSION_NANOS, SESSION_SLOTS, SESSION_USE_NANOS};
 use crate::message::{Body, Tag};
-use crate::types::{Mono, SessionId, SlotIndex};
+use crate::types::{Mono, ReplicaId, SessionId, SlotIndex};
 
 use super::calls::{Call, Submission};
 use super::queue::Priority;
@@ -90,6 +92,22 @@ impl Client {
             self.complete_submission(&submission, Err(Failure::TooManySessions));
         }
         self.open_after(RETRY_NANOS_MAX);
+    }
+
+    /// Operations that were sent are only given up: if the client is admitted again, fenced ones
+    /// must wait for them.
+    pub(super) fn on_refused(&mut self, by: ReplicaId) {
+        self.refusing.insert(by);
+        if self.is_refused() {
+            let tickets: BTreeSet<u64> = self.queue.tickets().chain(self.calls.tickets()).collect();
+            tickets.into_iter().for_each(|ticket| self.give_up(ticket, Failure::Refused));
+        }
+    }
+
+    /// Fewer than a quorum may be Byzantine replicas, and those that have not yet executed the
+    /// client's admission.
+    pub(super) fn is_refused(&self) -> bool {
+        self.refusing.len() >= self.cluster.quorum()
     }
 
     /// The replicas closed the session. Its outstanding operations may have been executed, so they

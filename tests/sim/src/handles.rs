@@ -29,14 +29,13 @@ use std::fmt;
 use std::rc::Rc;
 use std::task::{Context, Waker};
 
-use bftfs_file_client::{Notice, ReadPolicy};
+use bftfs_file_client::{FileOutput, HostOutput, Notice, ReadPolicy};
 use bftfs_fs::{Call, Operation, Response, decode_outcome, nudged_delegation};
 use bftfs_proto::client::{ClientEvent, ClientOutput};
 use bftfs_proto::message::Message;
 use fastrand::Rng;
 
 use crate::coverage::Case;
-use crate::host::HostOutput;
 use crate::invariants::Violation;
 use crate::organisation::Targets;
 use crate::trace::brief;
@@ -180,14 +179,14 @@ impl Programs {
         let kernel = &mut *self.kernel.borrow_mut();
         let mounted = &mut kernel.mounts[mount];
         let text = match output {
-            HostOutput::Returned { ticket, result, .. } => {
+            HostOutput::Files(FileOutput::Complete { ticket, result }) => {
                 kernel.wake_at = now;
                 if kernel.calls.insert(*ticket, Some(result.clone())) != Some(None) {
                     kernel.fail(format!("I13: call {ticket} returns twice"));
                 }
                 format!("{ticket} returns {result:?}")
             }
-            HostOutput::Requested(call, how) => {
+            HostOutput::Files(FileOutput::Send { operation: call, how, .. }) => {
                 let operation = Call::decode(call).expect("a file client sends calls").operation;
                 if let Operation::Read { ino, offset, .. } = operation {
                     let highest = mounted.fetched.entry(ino).or_default();
@@ -195,7 +194,7 @@ impl Programs {
                 }
                 brief(format_args!("sends {how:?} {operation:?}"))
             }
-            HostOutput::Lost(changes) => {
+            HostOutput::Files(FileOutput::Lost { changes, .. }) => {
                 mounted.losses += 1;
                 if !kernel.troubles.may_have_lost_changes(now, mount) {
                     kernel.fail(format!("I28: the healthy mount {mount} loses changes"));
@@ -227,7 +226,7 @@ impl Programs {
                 }
                 format!("{notice:?}")
             }
-            HostOutput::Client(_) | HostOutput::Undecodable | HostOutput::Rearm => return,
+            HostOutput::Client(_) | HostOutput::Files(_) => return,
         };
         kernel.trace.note(now, format!("mount {mount}: {text}"));
     }

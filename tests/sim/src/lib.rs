@@ -15,7 +15,6 @@ mod dice;
 pub mod disk;
 pub mod faults;
 mod handles;
-pub mod host;
 pub mod invariants;
 pub mod linear;
 mod load;

@@ -24,6 +24,7 @@ mod scheme;
 mod setup;
 mod storage;
 mod suspects;
+mod tap;
 mod trouble;
 mod uplinks;
 mod waits;
@@ -33,6 +34,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bftfs_adversary::Adversary;
+use bftfs_file_client::ClientHost;
 use bftfs_proto::auth::MAC_BYTES;
 use bftfs_proto::config::{BULK_BYTES, Cluster};
 use bftfs_proto::engine::{Input, To};
@@ -46,7 +48,6 @@ use crate::coverage::{Branch, Coverage};
 use crate::dice::{Concern, Dice};
 use crate::faults::FaultPlan;
 use crate::handles::Programs;
-use crate::host::ClientHost;
 use crate::invariants::{RunHistory, Violation};
 use crate::network::Network;
 use crate::organisation::Organisation;
@@ -103,7 +104,7 @@ pub struct World<W: Workload> {
     liars: BTreeMap<ReplicaId, Adversary>,
     rogues: Vec<Rogue>,
     /// With the time for which the timer of each is set.
-    clients: BTreeMap<Mount, (ClientHost, Option<u64>)>,
+    clients: BTreeMap<Mount, (ClientHost<tap::Tap>, Option<u64>)>,
     /// The address of the client of each mount that there ever was.
     addresses: BTreeMap<Mount, ClientId>,
     /// Mounts whose client is being revoked, or getting another key.
@@ -149,8 +150,8 @@ impl<W: Workload> World<W> {
             Ok(ended) => ended.err(),
             Err(panic) => Some(caught(&panic)),
         };
-        let fast = self.clients.values().map(|(host, _)| host.client.stats().reads).sum();
-        let caches = self.clients.values().filter_map(|(host, _)| host.client.cache_stats());
+        let fast = self.clients.values().map(|(host, _)| host.client.core.stats().reads).sum();
+        let caches = self.clients.values().filter_map(|(host, _)| host.client.core.cache_stats());
         let cached = caches.fold((0, 0), |all, one| (all.0 + one.hits, all.1 + one.recalls));
         let stable = self.nodes.iter().filter_map(Node::stable).max().unwrap_or(0);
         let correct = self.correct().filter_map(|id| self.node(id).replica());

@@ -9,7 +9,7 @@ use bftfs_proto::client::{Failure, How};
 
 use super::{Attempt, Failed};
 use crate::calls::Volume;
-use crate::session::{Backend, Connection, Error};
+use crate::session::{Connection, Error};
 use crate::stats::Kind;
 
 /// A later answer says too little about the time of the failure.
@@ -20,13 +20,10 @@ const RETENTION: &str = "retention forbids it";
 
 impl Failed {
     /// The cause, if the mount knows it without asking.
-    pub(super) fn known_cause<C: Backend>(
-        &self,
-        volume: &Volume<C>,
-        failure: Option<Failure>,
-    ) -> Option<String> {
+    pub(super) fn known_cause(&self, volume: &Volume, failure: Option<Failure>) -> Option<String> {
         let (Attempt { process, handle, .. }, connection) = (&self.attempt, volume.connection());
-        let is_past = |ino: &_| is_of_snapshots(*ino) || connection.is_in_snapshot(*ino);
+        let is_past =
+            |ino: &_| is_of_snapshots(*ino) || connection.files(|files| files.is_in_snapshot(*ino));
         let cause = match (self.error, failure) {
             (Error::IO | Error::ACCESS | Error::USERS, Some(why)) => return Some(why.to_string()),
             (Error::TIMEDOUT, _) => {
@@ -47,10 +44,11 @@ impl Failed {
     }
 
     /// What is behind an EIO that a quorum or the file client has given.
-    fn loss<C: Backend>(&self, connection: &Connection<C>) -> Option<&'static str> {
+    fn loss(&self, connection: &Connection) -> Option<&'static str> {
         let Attempt { kind, handle, .. } = self.attempt;
-        let has_lost = self.inos.iter().any(|ino| connection.losses(*ino) > 0);
-        let has_lost_locks = handle.is_some_and(|it| connection.has_lost_locks(OpenId(it)));
+        let has_lost = self.inos.iter().any(|ino| connection.files(|files| files.losses(*ino)) > 0);
+        let has_lost_locks =
+            handle.is_some_and(|it| connection.files(|files| files.has_lost_locks(OpenId(it))));
         match kind {
             Kind::Fsync | Kind::Fsyncdir | Kind::Flush => {
                 has_lost.then_some("changes of this file were lost")
@@ -59,19 +57,25 @@ impl Failed {
             Kind::Read | Kind::Write if has_lost => {
                 Some("changes or contents of this file were lost")
             }
-            Kind::Read if connection.losses(ROOT) == 0 => Some("these contents were lost"),
+            Kind::Read if connection.files(|files| files.losses(ROOT)) == 0 => {
+                Some("these contents were lost")
+            }
             _ => None,
         }
     }
 
     /// Asks the replicas for the cause of EPERM or ENOSPC, and waits.
-    pub(super) fn ask_cause<C: Backend>(&self, connection: &Connection<C>) -> Option<String> {
+    pub(super) fn ask_cause(&self, connection: &Connection) -> Option<String> {
         if self.error == Error::PERM { self.refusal(connection) } else { self.shortage(connection) }
     }
 
-    fn refusal<C: Backend>(&self, connection: &Connection<C>) -> Option<String> {
+    fn refusal(&self, connection: &Connection) -> Option<String> {
         // No delegated file is retained, and the question would end its delegation.
-        for ino in self.inos.iter().map(|ino| if connection.owns(*ino) { ROOT } else { *ino }) {
+        for ino in self
+            .inos
+            .iter()
+            .map(|ino| if connection.files(|files| files.owns(*ino)) { ROOT } else { *ino })
+        {
             match self.ask(connection, Operation::RetainedTop { ino })? {
                 Err(Errno::EPERM) => {
                     let (uid, gid) = (self.who.uid, self.who.gid);
@@ -85,7 +89,7 @@ impl Failed {
     }
 
     /// The usual rules give EPERM in a retained directory too.
-    fn retention<C: Backend>(&self, connection: &Connection<C>) -> Option<String> {
+    fn retention(&self, connection: &Connection) -> Option<String> {
         let is_plain = |&(ino, _): &(_, _)| {
             let found = self.ask(connection, Operation::Getattr { ino });
             matches!(found, Some(Ok(Response::Attributes(it))) if it.mode & STICKY == 0)
@@ -101,7 +105,7 @@ impl Failed {
         Some(format!("{RETENTION}{other}"))
     }
 
-    fn shortage<C: Backend>(&self, connection: &Connection<C>) -> Option<String> {
+    fn shortage(&self, connection: &Connection) -> Option<String> {
         let Ok(Response::Statistics(found)) = self.ask(connection, Operation::Statfs)? else {
             return None;
         };
@@ -114,7 +118,7 @@ impl Failed {
         ))
     }
 
-    fn ask<C: Backend>(&self, connection: &Connection<C>, operation: Operation) -> Option<Outcome> {
+    fn ask(&self, connection: &Connection, operation: Operation) -> Option<Outcome> {
         let left = PATIENCE.checked_sub(self.at.elapsed())?;
         let (done, answer) = mpsc::channel();
         let call = Call { credentials: self.who.clone(), operation };

@@ -13,10 +13,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
-use bftfs_client::{Connection, undelegated};
+use bftfs_client::{ClientHandle, ClientSettings, Connection};
 use bftfs_config::{ClusterFile, Identity};
 use bftfs_fs::{Call, Capacity, Credentials, Errno, Operation, Outcome, Response};
-use bftfs_net::ClientHandle;
 use bftfs_proto::client::Failure;
 use bftfs_proto::types::ClientId;
 
@@ -62,21 +61,22 @@ impl Session {
         let identity = Identity::load(certificate, key)?;
         let file = file.with_entry(certificate, identity.signer().public());
         let id = identity.require_client(&file)?;
-        let client = ClientHandle::spawn(cluster, certificate, key)?;
-        let readiness = client.ready_blocking(timeout);
+        let client =
+            ClientHandle::spawn_with(cluster, certificate, key, ClientSettings::direct(timeout))?;
+        let readiness = client.ready(timeout);
         ensure!(readiness.is_ready(), "no quorum within {timeout:?}: {readiness}");
         if !file.is_joint() {
             // No replica runs in the owner's directory, to end a restore there.
             crate::tools::restore_mark::unmark(cluster);
         }
-        let connection = Connection::new(&client, timeout, undelegated(timeout));
+        let connection = client.connection();
         Ok(Self { id, identity, file, client, connection, timeout })
     }
 
     /// Closes the session.
     pub(crate) fn close(&self) {
         // Without this message the replicas expire the session later.
-        let _told = self.client.close_blocking();
+        let _told = self.client.close();
     }
 
     /// Has an operation executed as it is. Commands use this for what never needs approvals.
@@ -86,7 +86,7 @@ impl Session {
         self.connection.ask(call).map_err(|failure| match failure {
             Failure::TooManySessions | Failure::TooLarge => failure.into(),
             _ if is_change => anyhow::Error::new(failure).context(Unconfirmed),
-            _ => match self.client.ready_blocking(Duration::ZERO) {
+            _ => match self.client.ready(Duration::ZERO) {
                 now if now.is_ready() => failure.into(),
                 now => anyhow::Error::new(failure).context(now),
             },

@@ -3,8 +3,8 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use crate::{ClientError, Readiness};
 use bftfs_fs::Errno;
-use bftfs_net::client::{ClientError, Readiness};
 use bftfs_proto::client::Failure;
 
 /// Why there is no connection.

@@ -136,7 +136,10 @@ impl File {
             return Ok(());
         }
         let released = self.release_locks();
-        self.files.session.connection.close(self.open, false);
+        self.files
+            .session
+            .connection
+            .step(|files, now, cache| files.close(now, self.open, false, cache));
         released
     }
 
@@ -192,7 +195,7 @@ impl File {
             let error = FileError::about(action, &self.path)(cause);
             let is_loss =
                 matches!(cause, Cause::Refused(Errno::EIO) | Cause::NoAnswer(Failure::SessionLost))
-                    && self.files.session.connection.has_lost_locks(self.open);
+                    && self.files.session.connection.files(|files| files.has_lost_locks(self.open));
             if is_loss { error.after_lost_locks() } else { error }
         })
     }

@@ -1,33 +1,30 @@
 //! The session that [`Files`](super::Files) and its open files share.
 
 use std::path::Path;
-use std::sync::{Arc, mpsc};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc;
 use std::time::Duration;
 
-use bftfs_file_client::{FileCall, ReadPolicy};
-use bftfs_fs::{Call, Credentials, FileSystem, Operation, Response};
-use bftfs_net::{AnswerCache, ClientHandle};
-use bftfs_proto::client::{Failure, How};
+use bftfs_file_client::{FileCall, FileClient, ReadPolicy};
+use bftfs_fs::Response;
+use bftfs_proto::client::Failure;
 use bftfs_proto::config::SESSION_NANOS;
-use parking_lot::Mutex;
 
 use super::{Cause, ConnectError};
-use crate::connection::{Connection, undelegated};
-use crate::timer::Timer;
+use crate::{ClientHandle, ClientSettings, Connection};
 
 /// How long a request waits for a quorum.
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// The memory for answers of the replicas, in bytes.
 const CACHE_BYTES: usize = 64 << 20;
-/// The interval at which the session is renewed.
+/// The interval at which the subscription is renewed.
 const RENEWAL_NANOS: u64 = SESSION_NANOS / 4;
 
 #[derive(Debug)]
 pub(super) struct Session {
     client: ClientHandle,
     pub(super) connection: Connection,
-    /// Renews the session until [`Self::subscribe`] leaves that to the connection.
-    keep_alive: Mutex<Option<Arc<Timer>>>,
+    is_subscribed: AtomicBool,
 }
 
 impl Session {
@@ -36,28 +33,24 @@ impl Session {
         certificate: &Path,
         key: &Path,
     ) -> Result<Self, ConnectError> {
-        let cache =
-            AnswerCache { service: Arc::new(FileSystem::new(0, 0)), bytes_max: CACHE_BYTES };
-        let client = ClientHandle::spawn_with(cluster, certificate, key, Some(cache))?;
-        let readiness = std::thread::scope(|scope| {
-            scope.spawn(|| client.ready_blocking(TIMEOUT)).join().expect("it only waits")
-        });
+        let settings =
+            ClientSettings { cache_bytes: Some(CACHE_BYTES), ..ClientSettings::direct(TIMEOUT) };
+        let client = ClientHandle::spawn_with(cluster, certificate, key, settings)?;
+        let readiness = client.ready(TIMEOUT);
         if !readiness.is_ready() {
             return Err(ConnectError::NoQuorum(readiness));
         }
-        let (connection, timer) =
-            (Connection::new(&client, TIMEOUT, undelegated(TIMEOUT)), Arc::default());
+        let connection = client.connection();
         crate::await_level(&connection, TIMEOUT)?;
-        keep_alive(&timer, connection.clone());
-        Ok(Self { client, connection, keep_alive: Mutex::new(Some(timer)) })
+        Ok(Self { client, connection, is_subscribed: AtomicBool::new(false) })
     }
 
     /// Has open files outlast an unlink by another client. From then on the replicas free no
     /// unlinked file before this session has heard of it, so only an open calls this.
     pub(super) fn subscribe(&self) -> Result<(), Cause> {
-        if self.keep_alive.lock().is_some() {
+        if !self.is_subscribed.load(Ordering::Acquire) {
             self.call(FileCall::Renew { interval_nanos: RENEWAL_NANOS })?;
-            *self.keep_alive.lock() = None;
+            self.is_subscribed.store(true, Ordering::Release);
         }
         Ok(())
     }
@@ -82,18 +75,8 @@ impl Session {
 
 impl Drop for Session {
     fn drop(&mut self) {
-        self.connection.stop_renewal();
-        // On a thread of its own, since this one may belong to a runtime.
-        let close = || self.client.close_blocking();
-        std::thread::scope(|scope| drop(std::thread::Builder::new().spawn_scoped(scope, close)));
+        self.connection.files(FileClient::stop_renewal);
+        // If this fails, the session expires.
+        let _is_closed = self.client.close();
     }
-}
-
-/// The replicas close a session that sends nothing.
-fn keep_alive(timer: &Arc<Timer>, connection: Connection) {
-    timer.later(timer, Duration::from_nanos(RENEWAL_NANOS), move |timer| {
-        let call = Call { credentials: Credentials::default(), operation: Operation::Null };
-        connection.submit(call, How::Ordered, drop);
-        keep_alive(timer, connection);
-    });
 }

@@ -5,9 +5,11 @@ use bftfs_proto::client::Failure;
 use bftfs_proto::types::Mono;
 use bytes::Bytes;
 
+use crate::AnswerStore;
+
 use super::held::Held;
 use super::output::FileOutput;
-use super::{CachedRead, Submission, WriteBehind};
+use super::{Submission, WriteBehind};
 
 /// The first pause before an operation is repeated whose files another mount holds. Later it is a
 /// quarter of the time that the operation has waited.
@@ -120,7 +122,7 @@ impl WriteBehind {
         submission: Submission,
         last: Ino,
         result: Result<Outcome, Failure>,
-        known: CachedRead<'_>,
+        known: &dyn AnswerStore,
     ) {
         let ticket = submission.ticket;
         let result = result.map(|right| self.searched(submission, last, right, known));
@@ -134,7 +136,7 @@ impl WriteBehind {
         submission: Submission,
         last: Ino,
         right: Outcome,
-        known: CachedRead<'_>,
+        known: &dyn AnswerStore,
     ) -> Option<Outcome> {
         if right.is_err() {
             self.judge(submission, right)
@@ -150,7 +152,7 @@ impl WriteBehind {
         last: Ino,
         sent_at: Mono,
         result: &Result<Bytes, Failure>,
-        known: CachedRead<'_>,
+        known: &dyn AnswerStore,
     ) {
         let Some(held) = self.held.get_mut(&last) else { return };
         held.is_asking = false;

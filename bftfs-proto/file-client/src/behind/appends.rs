@@ -26,12 +26,14 @@ use bftfs_proto::client::{Failure, How};
 use bftfs_proto::types::Mono;
 use bytes::Bytes;
 
+use crate::client::{AnswerStore, NoCache};
+
 use self::batch::{Batch, Parts};
 use self::run::Run;
 use super::locks::{locked_file, takes_lock};
 use super::output::FileOutput;
 use super::waits::Waiting;
-use super::{CachedRead, Rescue, Submission, WriteBehind, write_bytes_max};
+use super::{Rescue, Submission, WriteBehind, write_bytes_max};
 
 /// The queues of all files hold what the link carries in a second, within these bounds.
 const QUEUED_BYTES_MIN: u64 = 256 << 10;
@@ -282,7 +284,7 @@ impl WriteBehind {
         (now, time): (Mono, Time),
         Call { credentials, operation }: &Call,
         (seen, blank_until): (Attributes, Option<Mono>),
-        known: CachedRead<'_>,
+        known: &dyn AnswerStore,
     ) -> Option<Response> {
         let &Operation::Write { ino, offset, append, ref data } = operation else { return None };
         // The answer to an open lacks the appends that came after its question.
@@ -335,7 +337,7 @@ impl WriteBehind {
             .into_runs()
             .fold(false, |is_first, run| self.appends.push(attributes, run) | is_first)
         {
-            self.send_run(ino, &|_| None);
+            self.send_run(ino, &NoCache);
         }
     }
 
@@ -372,7 +374,7 @@ impl WriteBehind {
         Some(self.begin(self.now, ticket, call, How::Ordered))
     }
 
-    fn send_run(&mut self, ino: Ino, known: CachedRead<'_>) {
+    fn send_run(&mut self, ino: Ino, known: &dyn AnswerStore) {
         if let Some(run) = self.begin_run(ino) {
             self.again(run, known);
         }
@@ -428,7 +430,7 @@ impl WriteBehind {
     }
 
     /// Follows the results of runs: sends the next ones, and resumes what has waited.
-    pub(super) fn settle_appends(&mut self, known: CachedRead<'_>) {
+    pub(super) fn settle_appends(&mut self, known: &dyn AnswerStore) {
         while let Some((ticket, ino, result)) = self.appends.ended.pop_front() {
             match result {
                 _ if !self.appends.is_first(ticket, ino) => {}

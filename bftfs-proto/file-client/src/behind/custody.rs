@@ -101,7 +101,7 @@ impl Custodies {
     }
 
     fn locks(&self) -> usize {
-        self.all.values().flat_map(|custody| &custody.taken).map(|(_, table)| table.len()).sum()
+        self.all.values().flat_map(|custody| &custody.taken).map(|(_, table)| table.count()).sum()
     }
 }
 

@@ -12,10 +12,12 @@ use bftfs_proto::client::{Failure, How};
 use bftfs_proto::types::Mono;
 use bytes::Bytes;
 
+use crate::AnswerStore;
+
 use super::absent::Asked;
 use super::answers::outcome_of;
 use super::held::Held;
-use super::{CachedRead, Request, Submission, WriteBehind};
+use super::{Request, Submission, WriteBehind};
 
 /// So many changes in so short a time, in nanoseconds, are worth a delegation.
 const CHANGES: u32 = 4;
@@ -214,7 +216,7 @@ impl WriteBehind {
         &mut self,
         last: Ino,
         result: &Result<Bytes, Failure>,
-        known: CachedRead<'_>,
+        known: &dyn AnswerStore,
     ) {
         self.credit.copied(result.as_ref().map_or(0, Bytes::len) as u64);
         let Some(held) = self.held.get_mut(&last) else { return };
@@ -282,7 +284,7 @@ impl WriteBehind {
         (of, blocks): (Ino, Range<u64>),
         form: Form,
         result: &Result<Bytes, Failure>,
-        known: CachedRead<'_>,
+        known: &dyn AnswerStore,
     ) {
         let Some(held) = self.held.get_mut(&last) else { return };
         let full = outcome_of(result).filter(|_| form == Form::Full);
@@ -302,7 +304,7 @@ impl WriteBehind {
     }
 
     /// Takes the operations again that wait for records.
-    fn resume(&mut self, last: Ino, known: CachedRead<'_>) {
+    fn resume(&mut self, last: Ino, known: &dyn AnswerStore) {
         self.make_room();
         let waiting = self.held.get_mut(&last).map(|held| core::mem::take(&mut held.waiting));
         waiting.into_iter().flatten().for_each(|submission| self.again(submission, known));

@@ -6,10 +6,12 @@ use alloc::vec::Vec;
 
 use bftfs_fs::{Ino, Operation, ROOT, Response, encode_outcome};
 
+use crate::AnswerStore;
+
 use super::log::{Entry, Log};
 use super::output::FileOutput;
 use super::waits::Waiting;
-use super::{CachedRead, Rescue, Submission, WriteBehind};
+use super::{Rescue, Submission, WriteBehind};
 
 /// Whether a flush promises a change. Not so a time of last access, or who keeps an orphan.
 pub(super) fn is_durable(operation: &Operation) -> bool {
@@ -199,7 +201,7 @@ impl WriteBehind {
     }
 
     /// The session has no delegations any more, and what is in the log is lost.
-    pub(super) fn lose_all(&mut self, known: CachedRead<'_>) {
+    pub(super) fn lose_all(&mut self, known: &dyn AnswerStore) {
         self.note_losses(usize::MAX);
         // The replicas may still keep these orphans. Only the mount knows which are open again, so
         // it is told, and releases the others.

@@ -7,7 +7,9 @@ use bftfs_fs::internals::{encode_call, holds};
 use bftfs_fs::{Call, Ino, Operation, Outcome, Response};
 use bftfs_proto::client::{Failure, How};
 
-use super::{CachedRead, Request, Submission, WriteBehind};
+use crate::AnswerStore;
+
+use super::{Request, Submission, WriteBehind};
 
 impl WriteBehind {
     /// Asks for the attributes of the file, or whether its delegation stands.
@@ -28,7 +30,7 @@ impl WriteBehind {
         submission: Submission,
         ino: Ino,
         result: Result<Outcome, Failure>,
-        known: CachedRead<'_>,
+        known: &dyn AnswerStore,
     ) {
         let ticket = submission.ticket;
         let result = result.map(|answer| self.found_outside(submission, ino, answer, known));
@@ -40,7 +42,7 @@ impl WriteBehind {
         submission: Submission,
         ino: Ino,
         answer: Outcome,
-        known: CachedRead<'_>,
+        known: &dyn AnswerStore,
     ) -> Option<Outcome> {
         let Call { credentials, operation } = &submission.call;
         let usable = || self.held.iter().filter(|(_, it)| !it.is_returning && !it.is_incomplete());

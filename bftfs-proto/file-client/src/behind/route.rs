@@ -10,6 +10,8 @@ use bftfs_fs::{Call, Errno, Ino, Operation, Outcome, ROOT, Response, access, dec
 use bftfs_proto::client::How;
 use bytes::Bytes;
 
+use crate::AnswerStore;
+
 use super::absent::ALL;
 use super::cold::Way;
 use super::credit::FILE_BYTES_MAX;
@@ -18,7 +20,7 @@ use super::locks::{is_of_locks, locked_file, with_class};
 use super::log::{CALL_BYTES_MAX, Entry, size_in_log};
 use super::lost::is_durable;
 use super::waits::Waiting;
-use super::{CachedRead, Request, Submission, WriteBehind};
+use super::{Request, Submission, WriteBehind};
 
 /// A holder executes no operation of a higher level. Those need what only the replicas have, such
 /// as snapshots.
@@ -42,7 +44,7 @@ impl WriteBehind {
     pub(super) fn take(
         &mut self,
         submission: Submission,
-        known: CachedRead<'_>,
+        known: &dyn AnswerStore,
     ) -> Option<Outcome> {
         match self.route(submission, known) {
             Route::Taken(outcome) => return outcome,
@@ -53,7 +55,7 @@ impl WriteBehind {
     }
 
     /// Takes an operation if it concerns a delegation, or must wait for the log.
-    pub(crate) fn route(&mut self, mut submission: Submission, known: CachedRead<'_>) -> Route {
+    pub(crate) fn route(&mut self, mut submission: Submission, known: &dyn AnswerStore) -> Route {
         if !self.settings.delegates && self.held.is_empty() && self.lost.is_seen() {
             return Route::Replicas(submission);
         }
@@ -87,10 +89,10 @@ impl WriteBehind {
         &mut self,
         last: Ino,
         submission: Submission,
-        known: CachedRead<'_>,
+        known: &dyn AnswerStore,
     ) -> Option<Outcome> {
         let held = self.held.get_mut(&last)?;
-        let stands = || known(&holds(held.top())).is_some_and(|answer| is_done(&answer));
+        let stands = || known.lookup(&holds(held.top())).is_some_and(|answer| is_done(&answer));
         if held.is_returning || held.is_incomplete() || !stands() {
             return self.wait_for_return(last, submission);
         }

@@ -7,10 +7,12 @@ use bftfs_fs::{Ino, Response};
 use bftfs_proto::client::{Failure, How};
 use bytes::Bytes;
 
+use crate::AnswerStore;
+
 use super::answers::outcome_of;
 use super::held::Held;
 use super::log::Sent;
-use super::{CachedRead, Request, WriteBehind, home_of};
+use super::{Request, WriteBehind, home_of};
 
 impl WriteBehind {
     /// Sends the parts of the log that are due, and returns delegations and custodies.
@@ -41,7 +43,7 @@ impl WriteBehind {
         &mut self,
         sent: Sent,
         result: Result<Bytes, Failure>,
-        known: CachedRead<'_>,
+        known: &dyn AnswerStore,
     ) {
         self.log.add_answer(sent, result);
         while let Some((sent, result)) = self.log.next_answer() {
@@ -53,7 +55,7 @@ impl WriteBehind {
         &mut self,
         sent: &Sent,
         result: &Result<Bytes, Failure>,
-        known: CachedRead<'_>,
+        known: &dyn AnswerStore,
     ) {
         // A mount that leaves does not insist on returns: the end of its session brings them.
         let insists = self.settings.delegates || !self.log.is_empty();
@@ -100,7 +102,7 @@ impl WriteBehind {
         blocked.into_iter().for_each(|submission| self.again(submission, known));
     }
 
-    fn on_returned(&mut self, top: Ino, known: CachedRead<'_>) {
+    fn on_returned(&mut self, top: Ino, known: &dyn AnswerStore) {
         if let Some(strays) = &mut self.strays {
             strays.remove(&top);
         }

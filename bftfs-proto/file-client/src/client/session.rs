@@ -53,7 +53,7 @@ use crate::behind::output::FileOutput;
 
 use super::calls::{Notice, OpenId};
 use super::faults::FileFault;
-use super::sources::Cache;
+use super::sources::AnswerStore;
 
 pub use self::snapshots::{is_of_snapshots, lists_snapshots};
 
@@ -257,7 +257,7 @@ impl Session {
 pub(super) struct Step<'a> {
     session: &'a mut Session,
     behind: &'a mut WriteBehind,
-    cache: &'a dyn Cache,
+    cache: &'a dyn AnswerStore,
 }
 
 impl<'a> Step<'a> {
@@ -265,7 +265,7 @@ impl<'a> Step<'a> {
         session: &'a mut Session,
         behind: &'a mut WriteBehind,
         now: Mono,
-        cache: &'a dyn Cache,
+        cache: &'a dyn AnswerStore,
     ) -> Self {
         let wall = Wall(session.wall.0.saturating_add(now.0.saturating_sub(session.now.0)));
         session.set_clock(Now { mono: now, wall });

@@ -16,52 +16,46 @@ pub trait AnswerStore {
         None
     }
 
-    /// See [`Client::read_cache`](bftfs_proto::client::Client::read_cache).
-    fn read_cache<T>(&self, _read: impl FnOnce(&mut dyn CacheView) -> Option<T>) -> Option<T> {
-        None
-    }
+    /// See [`Client::read_cache`](bftfs_proto::client::Client::read_cache). `read` says whether it
+    /// has found an answer.
+    fn read_cache(&self, _read: &mut dyn FnMut(&mut dyn CacheView) -> bool) {}
 }
 
-/// An [`AnswerStore`] behind a reference, so that the session is compiled once.
-pub(super) trait Cache {
-    fn encoded(&self, key: &Bytes) -> Option<Bytes>;
-    fn outcome(&self, call: &Call) -> Option<Outcome>;
-    fn way(&self, lookup: &Call) -> Option<Way>;
-    fn rights(&self, who: &Credentials, directory: Ino) -> Option<Attributes>;
-    fn contents(&self, who: &Credentials, snapshot: Option<u64>, range: FileRange)
-    -> Option<Bytes>;
-}
+pub(crate) struct NoCache;
 
-impl<S: AnswerStore> Cache for S {
-    fn encoded(&self, key: &Bytes) -> Option<Bytes> {
-        self.lookup(key)
+impl AnswerStore for NoCache {}
+
+impl dyn AnswerStore + '_ {
+    fn read<T>(&self, read: impl Fn(&mut dyn CacheView) -> Option<T>) -> Option<T> {
+        let mut found = None;
+        self.read_cache(&mut |cache| {
+            found = read(cache);
+            found.is_some()
+        });
+        found
     }
 
-    fn outcome(&self, call: &Call) -> Option<Outcome> {
-        self.read_cache(|cache| find(call, cache))
-    }
-
-    fn way(&self, lookup: &Call) -> Option<Way> {
+    pub(super) fn way(&self, lookup: &Call) -> Option<Way> {
         let mut way = None;
         // It is no hit if a request follows.
-        self.read_cache(|cache| {
+        self.read_cache(&mut |cache| {
             way = paths::way(lookup, cache);
-            matches!(way, Some(Way::Exact(_) | Way::Rights(_))).then_some(())
+            matches!(way, Some(Way::Exact(_) | Way::Rights(_)))
         });
         way
     }
 
-    fn rights(&self, who: &Credentials, directory: Ino) -> Option<Attributes> {
-        self.read_cache(|cache| paths::rights(who, directory, cache))
+    pub(super) fn rights(&self, who: &Credentials, directory: Ino) -> Option<Attributes> {
+        self.read(|cache| paths::rights(who, directory, cache))
     }
 
-    fn contents(
+    pub(super) fn contents(
         &self,
         who: &Credentials,
         snapshot: Option<u64>,
         range: FileRange,
     ) -> Option<Bytes> {
-        self.read_cache(|cache| pieces::read(who, snapshot, range, cache))
+        self.read(|cache| pieces::read(who, snapshot, range, cache))
     }
 }
 
@@ -71,13 +65,12 @@ pub(super) fn submit(
     now: Mono,
     ticket: u64,
     (call, how): (Call, How),
-    cache: &dyn Cache,
+    cache: &dyn AnswerStore,
 ) -> Option<Outcome> {
-    let known = |key: &Bytes| cache.encoded(key);
-    let cached = |call: &Call| if how.is_read() { cache.outcome(call) } else { None };
+    let cached = |call: &Call| if how.is_read() { cache.read(|it| find(call, it)) } else { None };
     let submission = behind.begin(now, ticket, call, how);
     let submission = behind.after_appends(submission)?;
-    let outcome = match behind.route(submission, &known) {
+    let outcome = match behind.route(submission, cache) {
         Route::Taken(outcome) => outcome,
         Route::Replicas(submission) => match cached(&submission.call) {
             Some(outcome) => behind.judge(submission, outcome),
@@ -87,7 +80,7 @@ pub(super) fn submit(
             }
         },
         Route::Search(submission, last, mut question) => match cached(&question) {
-            Some(right) => behind.searched(submission, last, right, &known),
+            Some(right) => behind.searched(submission, last, right, cache),
             None => {
                 // The answer to an open outlasts changes of the directory's entries.
                 if let Operation::Access { ino, mask } = question.operation {
@@ -102,6 +95,6 @@ pub(super) fn submit(
     outcome
 }
 
-pub(super) fn knows(behind: &WriteBehind, call: &Call, cache: &dyn Cache) -> bool {
-    behind.has_files(&call.operation) || cache.encoded(&call.encode()).is_some()
+pub(super) fn knows(behind: &WriteBehind, call: &Call, cache: &dyn AnswerStore) -> bool {
+    behind.has_files(&call.operation) || cache.lookup(&call.encode()).is_some()
 }

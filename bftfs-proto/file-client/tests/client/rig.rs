@@ -10,7 +10,7 @@ pub(crate) mod calls;
 use std::collections::BTreeMap;
 
 use bftfs_file_client::{
-    BehindSettings, FileCall, FileClient, FileOutput, Notice, ReadPolicy, Rescue,
+    AnswerStore, BehindSettings, FileCall, FileClient, FileOutput, Notice, ReadPolicy, Rescue,
 };
 use bftfs_fs::{
     Call, Errno, FileSystem, Ino, LEVEL, Operation, Outcome, check, decode_outcome, encode_outcome,
@@ -148,7 +148,11 @@ impl Rig {
     }
 
     /// Gives a client an input, and goes on until nothing is left to do at once.
-    pub(crate) fn step(&mut self, at: usize, input: impl FnOnce(&mut FileClient, Mono, &Cache)) {
+    pub(crate) fn step(
+        &mut self,
+        at: usize,
+        input: impl FnOnce(&mut FileClient, Mono, &dyn AnswerStore),
+    ) {
         let Host { client, cache, .. } = &mut self.hosts[at];
         input(client, Mono(self.now), cache);
         self.settle();

@@ -44,6 +44,7 @@ struct Mount {
     lost: u64,
     rescues: Vec<Rescue>,
     late: Vec<Bytes>,
+    withdrawn: Vec<u64>,
 }
 
 /// A cache that has every answer of these replicas, or none.
@@ -85,6 +86,7 @@ impl World {
             lost: 0,
             rescues: Vec::new(),
             late: Vec::new(),
+            withdrawn: Vec::new(),
         };
         let mounts = (1..=mounts).map(mount).collect();
         Self {
@@ -127,7 +129,7 @@ impl World {
                 FileOutput::Rescue(rescue) => self.mounts[at].rescues.push(*rescue),
                 FileOutput::Late(result) => self.mounts[at].late.push(result),
                 // The request is unanswered, and the test decides how it ends.
-                FileOutput::Withdraw(_) => {}
+                FileOutput::Withdraw(request) => self.mounts[at].withdrawn.push(request),
                 FileOutput::Undecodable => panic!("outcomes are well-formed"),
             }
         }

@@ -20,8 +20,8 @@ use super::harness::{Host, chmod, create, root, truncate, user, write};
 struct Store(RefCell<Cache>);
 
 impl AnswerStore for Store {
-    fn read_cache<T>(&self, read: impl FnOnce(&mut dyn CacheView) -> Option<T>) -> Option<T> {
-        read(&mut *self.0.borrow_mut())
+    fn read_cache(&self, read: &mut dyn FnMut(&mut dyn CacheView) -> bool) {
+        read(&mut *self.0.borrow_mut());
     }
 }
 

@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use bftfs_file_client::{BehindSettings, FileCall, FileClient, ReadPolicy};
+use bftfs_file_client::{
+    BehindSettings, ClientHost, FileCall, FileClient, FileOutput, HostOutput, ReadPolicy,
+};
 use bftfs_fs::{Ino, Logged, Operation, Outcome, ROOT, Response, decode_outcome};
 use bftfs_proto::auth::Signer;
 use bftfs_proto::client::{Client, ClientEvent, ClientInput, ClientOutput, Failure, How};
@@ -12,7 +14,6 @@ use bftfs_proto::types::{ClientId, Mono, Seq};
 
 use super::End::Mount;
 use super::{HOP, MILLI, Net, Note, SECOND, as_root, encode, key, mkdir};
-use crate::host::{ClientHost, HostOutput};
 
 /// A mount.
 #[derive(Debug)]
@@ -55,7 +56,7 @@ impl Net {
         at
     }
 
-    /// Starts a mount, and returns its place. With settings, it has a file client.
+    /// Starts a mount, and returns its place. Without settings, it does not write behind.
     pub fn add_user(
         &mut self,
         client: u32,
@@ -72,7 +73,9 @@ impl Net {
         if caches {
             client = client.with_cache(Arc::new(self.service.clone()), 1 << 20);
         }
-        let host = ClientHost::new(client, files.map(FileClient::new));
+        client.set_urgent(bftfs_fs::is_urgent);
+        let files = FileClient::new(files.unwrap_or(BehindSettings::direct(u64::MAX)));
+        let host = ClientHost::new(client, files, u64::MAX);
         self.users.push(User { id, host, known, runs: true, lost: 0, rests_until: 0 });
         self.tell(at, ClientInput::Timeout);
         at
@@ -109,7 +112,7 @@ impl Net {
         let (now, ticket, how) = (self.now(), self.counter, how(&operation));
         let (host, call) = (&mut self.users[mount].host, (as_root(operation), how));
         let known = host.with_files(now, |files, cache| files.submit(now, ticket, call, cache));
-        if let Some(outcome) = known.flatten() {
+        if let Some(outcome) = known {
             self.on_return(ticket, Ok(outcome));
         }
         self.drain(mount);
@@ -119,7 +122,7 @@ impl Net {
     /// Whether a mount's file client would answer this read without the replicas.
     pub fn knows(&mut self, mount: usize, read: Operation) -> bool {
         let (now, host) = (self.now(), &mut self.users[mount].host);
-        host.with_files(now, |files, cache| files.knows(&as_root(read), cache)) == Some(true)
+        host.cached(now.mono, |files, cache| files.knows(&as_root(read), cache))
     }
 
     /// The outcome of an operation, if there is one within a minute.
@@ -162,7 +165,7 @@ impl Net {
     pub fn tell(&mut self, at: usize, input: ClientInput) {
         let now = self.now();
         if self.users[at].runs {
-            self.users[at].host.tell(now, input);
+            self.users[at].host.handle(now, input);
             self.drain(at);
         }
     }
@@ -171,24 +174,25 @@ impl Net {
         let now = self.now();
         if self.users[at].due().is_some_and(|due| due <= self.nanos) {
             self.users[at].rests_until = self.nanos + HOP;
-            self.tell(at, ClientInput::Timeout);
-            self.users[at].host.wake_files(now);
+            self.users[at].host.on_timeout(now);
             self.drain(at);
         }
     }
 
     fn drain(&mut self, at: usize) {
         let now = self.now();
-        while let Some(output) = self.users[at].host.poll(now) {
+        while let Some(output) = self.users[at].host.poll_output(now) {
             match output {
                 HostOutput::Client(output) => self.on_client_output(at, output),
-                HostOutput::Returned { ticket, result, .. } => self.on_return(ticket, result),
-                HostOutput::Lost(changes) => {
+                HostOutput::Files(FileOutput::Complete { ticket, result }) => {
+                    self.on_return(ticket, result);
+                }
+                HostOutput::Files(FileOutput::Lost { changes, .. }) => {
                     self.users[at].lost += changes;
                     self.note(|| Note::Lost(at, changes));
                 }
-                HostOutput::Undecodable => self.note(|| Note::Undecodable(at)),
-                HostOutput::Notice(_) | HostOutput::Requested(..) | HostOutput::Rearm => {}
+                HostOutput::Files(FileOutput::Undecodable) => self.note(|| Note::Undecodable(at)),
+                HostOutput::Notice(_) | HostOutput::Files(_) => {}
             }
         }
     }

@@ -1,13 +1,12 @@
 //! Mounts that write behind: a file client between the workload and their clients.
 
-use bftfs_file_client::{BehindStatus, FileClient};
+use bftfs_file_client::{AnswerStore, BehindStatus, FileClient, FileOutput, HostOutput};
 use bftfs_fs::{Call, Operation, ROOT, encode_outcome};
 use bftfs_proto::client::{ClientInput, How};
 use bftfs_proto::types::{Mono, Now};
 use bytes::Bytes;
 
 use crate::coverage::Branch;
-use crate::host::{HostCache, HostOutput};
 use crate::invariants::Violation;
 use crate::workload::Workload;
 
@@ -26,11 +25,12 @@ pub(super) fn is_read_back(operation: &Bytes) -> bool {
 impl<W: Workload> World<W> {
     /// The file client of a mount, if it has one.
     pub(super) fn files(&self, id: Mount) -> Option<&FileClient> {
-        self.clients.get(&id)?.0.files()
+        let (host, _) = self.clients.get(&id)?;
+        host.client.has_files.then(|| host.files())
     }
 
     pub(super) fn has_file_clients(&self) -> bool {
-        self.clients.values().any(|(host, _)| host.files().is_some())
+        self.clients.values().any(|(host, _)| host.client.has_files)
     }
 
     pub(super) fn behind_status(&self, id: Mount) -> BehindStatus {
@@ -41,10 +41,11 @@ impl<W: Workload> World<W> {
     pub(super) fn step_files<T>(
         &mut self,
         id: Mount,
-        step: impl FnOnce(&mut FileClient, Now, &HostCache<'_>) -> T,
+        step: impl FnOnce(&mut FileClient, Now, &dyn AnswerStore) -> T,
     ) -> Option<T> {
         let now = self.client_clock(id);
-        self.clients.get_mut(&id)?.0.with_files(now, |files, cache| step(files, now, cache))
+        let (host, _) = self.clients.get_mut(&id).filter(|(host, _)| host.client.has_files)?;
+        Some(host.with_files(now, |files, cache| step(files, now, cache)))
     }
 
     /// Submits an operation of the workload: to write-behind, if the mount has it.
@@ -86,8 +87,8 @@ impl<W: Workload> World<W> {
     pub(super) fn abandon(&mut self, id: Mount) {
         self.step_files(id, |files, now, cache| files.abandon(now.mono, cache));
         let Some((mut host, _)) = self.clients.remove(&id) else { return };
-        while let Some(output) = host.poll(self.client_clock(id)) {
-            if let HostOutput::Lost(changes) = output {
+        while let Some(output) = host.poll_output(self.client_clock(id)) {
+            if let HostOutput::Files(FileOutput::Lost { changes, .. }) = output {
                 self.workload.lost(id.0, changes);
             }
         }

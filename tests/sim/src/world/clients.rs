@@ -1,5 +1,6 @@
 //! Correct and Byzantine clients.
 
+use bftfs_file_client::{FileOutput, HostOutput};
 use bftfs_fs::encode_outcome;
 use bftfs_proto::client::{ClientEvent, ClientInput, ClientOutput, Failure, How};
 use bftfs_proto::config::SESSION_NANOS;
@@ -14,7 +15,6 @@ use crate::clock::{EPOCH, MILLI};
 use crate::coverage::Branch;
 use crate::dice::Concern;
 use crate::handles::Programs;
-use crate::host::HostOutput;
 use crate::invariants::Violation;
 use crate::organisation::Organisation;
 use crate::rogue::Rogue;
@@ -95,12 +95,12 @@ impl<W: Workload> World<W> {
     }
 
     fn hits_of(&self, id: Mount) -> u64 {
-        let stats = self.clients.get(&id).and_then(|(host, _)| host.client.cache_stats());
+        let stats = self.clients.get(&id).and_then(|(host, _)| host.client.core.cache_stats());
         stats.map_or(0, |stats| stats.hits)
     }
 
     fn completed_by(&self, id: Mount) -> u64 {
-        let stats = self.clients.get(&id).map(|(host, _)| host.client.stats());
+        let stats = self.clients.get(&id).map(|(host, _)| host.client.core.stats());
         stats.map_or(0, |stats| stats.ordered + stats.reads)
     }
 
@@ -111,11 +111,11 @@ impl<W: Workload> World<W> {
         if armed.take_if(|at| *at == self.now).is_none() {
             return Ok(());
         }
-        if host.client.poll_timeout().is_some_and(|due| due.0 <= local) {
+        if host.client.core.poll_timeout().is_some_and(|due| due.0 <= local) {
             self.client_input(id, ClientInput::Timeout)?;
         }
         let now = self.client_clock(id);
-        self.clients.get_mut(&id).into_iter().for_each(|(host, _)| host.wake_files(now));
+        self.clients.get_mut(&id).into_iter().for_each(|(host, _)| host.on_timeout(now));
         self.drain_client(id)?;
         self.feed(id)
     }
@@ -123,41 +123,56 @@ impl<W: Workload> World<W> {
     pub(super) fn step_client(&mut self, id: Mount, input: ClientInput) -> Result<(), Violation> {
         let now = self.client_clock(id);
         if let Some((host, _)) = self.clients.get_mut(&id) {
-            host.tell(now, input);
+            host.handle(now, input);
         }
         self.drain_client(id)
     }
 
     pub(super) fn drain_client(&mut self, id: Mount) -> Result<(), Violation> {
         let now = self.client_clock(id);
-        while let Some(output) = self.clients.get_mut(&id).and_then(|(host, _)| host.poll(now)) {
+        while let Some((host, _)) = self.clients.get_mut(&id)
+            && let Some(output) = host.poll_output(now)
+        {
+            let is_withdrawal = host.client.is_withdrawal;
             self.programs.iter().for_each(|all| all.observe(self.now, id.0 as usize, &output));
             match output {
-                HostOutput::Returned { .. } if self.programs.is_some() => {
-                    self.counts.completed += 1;
-                }
                 HostOutput::Client(output) => self.on_client_output(id, output)?,
-                // A file client withdraws only the changes of a session that is lost.
-                HostOutput::Returned {
-                    ticket,
-                    result: Err(Failure::Deadline),
-                    is_withdrawn: true,
-                } => self.complete(ticket, Err(Failure::SessionLost))?,
-                HostOutput::Returned { ticket, result, .. } => {
-                    self.complete(ticket, result.map(|outcome| encode_outcome(&outcome)))?;
-                }
-                HostOutput::Requested(call, _) if is_log(&call) => self.reach(Branch::Log),
-                HostOutput::Requested(call, _) if is_read_back(&call) => {
-                    self.reach(Branch::ReadBack);
-                }
-                HostOutput::Requested(..) | HostOutput::Notice(_) => {}
-                HostOutput::Lost(changes) => {
-                    self.reach(Branch::Loss);
-                    self.workload.lost(id.0, changes);
-                }
-                HostOutput::Undecodable => return Err("I13: an answer is malformed".into()),
-                HostOutput::Rearm => self.arm_client(id),
+                HostOutput::Files(output) => self.on_file_output(id, output, is_withdrawal)?,
+                HostOutput::Notice(_) => {}
             }
+        }
+        self.arm_client(id);
+        Ok(())
+    }
+
+    fn on_file_output(
+        &mut self,
+        id: Mount,
+        output: FileOutput,
+        is_withdrawal: bool,
+    ) -> Result<(), Violation> {
+        match output {
+            FileOutput::Complete { .. } if self.programs.is_some() => self.counts.completed += 1,
+            // A file client withdraws only the changes of a session that is lost.
+            FileOutput::Complete { ticket, result: Err(Failure::Deadline) } if is_withdrawal => {
+                self.complete(ticket, Err(Failure::SessionLost))?;
+            }
+            FileOutput::Complete { ticket, result } => {
+                self.complete(ticket, result.map(|outcome| encode_outcome(&outcome)))?;
+            }
+            FileOutput::Send { operation, .. } if is_log(&operation) => self.reach(Branch::Log),
+            FileOutput::Send { operation, .. } if is_read_back(&operation) => {
+                self.reach(Branch::ReadBack);
+            }
+            FileOutput::Lost { changes, .. } => {
+                self.reach(Branch::Loss);
+                self.workload.lost(id.0, changes);
+            }
+            FileOutput::Undecodable => return Err("I13: an answer is malformed".into()),
+            FileOutput::Send { .. }
+            | FileOutput::Withdraw(_)
+            | FileOutput::Rescue(_)
+            | FileOutput::Late(_) => {}
         }
         Ok(())
     }

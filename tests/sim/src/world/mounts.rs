@@ -2,19 +2,19 @@
 
 use std::sync::Arc;
 
-use bftfs_file_client::FileClient;
+use bftfs_file_client::{BehindSettings, ClientHost, FileClient};
 use bftfs_fs::{Response, encode_outcome};
 use bftfs_proto::auth::Signer;
 use bftfs_proto::client::Client;
 use bftfs_proto::types::ClientId;
 
 use crate::faults::Sabotage;
-use crate::host::ClientHost;
 use crate::invariants::Violation;
 use crate::workload::{Deed, Workload};
 
 use super::links::ClientEnd;
 use super::operator::TOOL;
+use super::tap::Tap;
 use super::{Mount, World};
 
 /// Size of a client's cache: some answers are evicted.
@@ -39,12 +39,14 @@ impl<W: Workload> World<W> {
             client = client.with_cache(Arc::new(self.workload.service()), CACHE_BYTES);
         }
         let settings = (id != TOOL).then(|| self.workload.mount(id.0, *name)).flatten();
-        let mut host = ClientHost::new(client, settings.map(FileClient::new));
-        host.wrap = W::wrap;
-        host.client.set_urgent(W::is_urgent);
+        client.set_urgent(W::is_urgent);
+        let mut tap = Tap::new(client, settings.is_some());
+        tap.wrap = W::wrap;
         if self.plan.sabotage == Some(Sabotage::TrustDelegation) {
-            host.forged = Some(encode_outcome(&Ok(Response::Done)));
+            tap.forged = Some(encode_outcome(&Ok(Response::Done)));
         }
+        let files = FileClient::new(settings.unwrap_or(BehindSettings::direct(u64::MAX)));
+        let host = ClientHost::new(tap, files, u64::MAX);
         self.addresses.insert(id, address);
         self.clients.insert(id, (host, None));
     }

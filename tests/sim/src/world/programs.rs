@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bftfs_adversary::Role;
-use bftfs_file_client::{BehindSettings, FileClient};
+use bftfs_file_client::{BehindSettings, ClientHost, FileClient};
 use bftfs_fs::FileSystem;
 use bftfs_proto::client::{Client, ClientInput};
 use bftfs_proto::config::{
@@ -16,11 +16,11 @@ use crate::cast::{Choices, Company, STALLING};
 use crate::clock::{MILLI, SimClock};
 use crate::faults::FaultPlan;
 use crate::handles::{Command, MountPlan, Programs, SESSION_NANOS, Schedule};
-use crate::host::ClientHost;
 use crate::invariants::Violation;
 use crate::workload::{DiariesLoad, Workload};
 
 use super::setup::signer;
+use super::tap::Tap;
 use super::{Event, FAULTS_NANOS, Mount, World};
 
 /// The memory of a mount for its cache, and for delegated files.
@@ -175,8 +175,8 @@ impl<W: Workload> World<W> {
         }
         #[cfg(feature = "faults")]
         let files = files.breaking(self.choices.file_fault);
-        let mut host = ClientHost::new(client, Some(files));
-        host.timeout_nanos = plan.timeout_nanos;
+        client.set_urgent(bftfs_fs::is_urgent);
+        let host = ClientHost::new(Tap::new(client, true), files, plan.timeout_nanos);
         self.addresses.insert(id, name);
         self.clients.insert(id, (host, None));
     }

@@ -83,7 +83,7 @@ fn a_primary_that_orders_a_read_late_does_not_make_the_link_look_slow() {
     net.rule(|it| if it.from == Machine(0) { Fate::Delay(350 * MILLI) } else { Fate::Pass });
     let (now, operation) = (net.now(), encode(read(ino, 20 << 10)));
     let (ticket, how, deadline) = (999_999, How::Ordered, now.mono.after(60 * SECOND));
-    net.users[0].host.tell(now, ClientInput::Submit { ticket, operation, how, deadline });
+    net.users[0].host.handle(now, ClientInput::Submit { ticket, operation, how, deadline });
     net.call(0, Operation::Null).unwrap();
     net.wait(ticket).expect("an answer").unwrap();
     net.heal();

@@ -212,7 +212,7 @@ fn warn_of_damage(session: &Session, file: &ClusterFile, replica: ReplicaId) -> 
 fn others_answer(session: &Session, replica: ReplicaId) -> anyhow::Result<()> {
     let started = Instant::now();
     loop {
-        let readiness = session.client.ready_blocking(PATIENCE);
+        let readiness = session.client.ready(PATIENCE);
         if readiness.missing.iter().all(|(id, _)| *id == replica) {
             return Ok(());
         }

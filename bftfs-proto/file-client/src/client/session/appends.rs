@@ -169,7 +169,7 @@ impl Step<'_> {
         let blank_until =
             if (file.changes, seen.size) == (1, 0) { file.blank_until } else { Mono(0) };
         let state = (seen, is_batched.then_some(blank_until));
-        self.behind.append(now, &job.call, state, &|key| self.cache.encoded(key))
+        self.behind.append(now, &job.call, state, self.cache)
     }
 
     /// Whether a write that has not returned at once tries again when the queue of its file is

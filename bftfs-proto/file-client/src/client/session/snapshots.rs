@@ -16,7 +16,7 @@ use bftfs_fs::{Call, Credentials, Errno, Ino, Operation, Outcome, ROOT, Response
 use bftfs_proto::client::{Failure, How};
 use bytes::Bytes;
 
-use crate::client::sources::{self, Cache};
+use crate::client::sources::{self, AnswerStore};
 
 use super::groups::are_known;
 use super::{Answer, Step, call_of};
@@ -112,7 +112,7 @@ impl Snapshots {
     /// Contents of a file, live or in a snapshot, if the cache has them.
     pub(super) fn contents(
         &self,
-        cache: &dyn Cache,
+        cache: &dyn AnswerStore,
         who: &Credentials,
         (ino, offset, length): FileRange,
     ) -> Option<Bytes> {

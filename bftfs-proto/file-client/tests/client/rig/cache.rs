@@ -55,7 +55,7 @@ impl AnswerStore for Cache {
         self.find(key)
     }
 
-    fn read_cache<T>(&self, read: impl FnOnce(&mut dyn CacheView) -> Option<T>) -> Option<T> {
-        read(&mut &*self)
+    fn read_cache(&self, read: &mut dyn FnMut(&mut dyn CacheView) -> bool) {
+        read(&mut &*self);
     }
 }

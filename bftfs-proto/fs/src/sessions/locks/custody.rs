@@ -50,7 +50,7 @@ pub struct LockTable(BTreeMap<Ino, FileLocks>);
 
 impl LockTable {
     /// The number of locks.
-    pub fn len(&self) -> usize {
+    pub fn count(&self) -> usize {
         self.0.values().map(FileLocks::len).sum()
     }
 

@@ -152,6 +152,6 @@ fn changes_that_are_under_way_when_the_session_is_lost_are_void() {
     let before = before.map(|operation| send(&mut scene, operation));
     scene.world.step(0, |client, now, cache| client.handle(now, &ClientEvent::SessionLost, cache));
     let after = send(&mut scene, create(ROOT, "after", 0o644));
-    let is_void = |request| scene.world.mounts[0].client.is_void(request);
+    let is_void = |request| scene.world.mounts[0].withdrawn.contains(&request);
     assert_eq!([before[0], before[1], after].map(is_void), [true, false, false]);
 }

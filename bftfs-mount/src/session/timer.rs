@@ -1,5 +1,4 @@
-//! Actions to do later, on one thread that sleeps in between. The mount uses it, too: it is
-//! no part of the library, and any release may change it.
+//! Actions to do later, on one thread that sleeps in between.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,11 +9,11 @@ use std::time::{Duration, Instant};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 /// Something to do later.
-pub type Action = Box<dyn FnOnce() + Send>;
+pub(crate) type Action = Box<dyn FnOnce() + Send>;
 
 /// Calls actions when they are due, one after the other. None may block for long. Dropping the
 /// timer drops the actions that are not due yet.
-pub struct Timer {
+pub(crate) struct Timer {
     shared: Arc<Shared>,
 }
 
@@ -26,11 +25,11 @@ impl fmt::Debug for Timer {
 
 /// Names an action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Ticket(Instant, u64);
+pub(crate) struct Ticket(Instant, u64);
 
 impl Ticket {
     /// When the action is due.
-    pub fn due(self) -> Instant {
+    pub(crate) fn due(self) -> Instant {
         self.0
     }
 }
@@ -72,7 +71,7 @@ impl Drop for Timer {
 impl Timer {
     /// Calls `action` after `pause`, unless `owner` is gone by then. The owner often owns the
     /// timer, so the action must not own it.
-    pub fn later<T: Send + Sync + 'static>(
+    pub(crate) fn later<T: Send + Sync + 'static>(
         &self,
         owner: &Arc<T>,
         pause: Duration,
@@ -98,7 +97,7 @@ impl Timer {
     }
 
     /// Cancels an action and returns it, unless it was called already.
-    pub fn take(&self, ticket: Ticket) -> Option<Action> {
+    pub(crate) fn take(&self, ticket: Ticket) -> Option<Action> {
         self.shared.plan.lock().actions.remove(&ticket)
     }
 }
