@@ -2,7 +2,7 @@
 //! and the links between them. It has no seed and no faults of its own.
 //!
 //! A scripted test runs it with [`Net::until`], and then looks at its fields. A fuzzer must see
-//! each step, so it takes one [`Event`] at a time and reads the [`Note`]s that follow from it.
+//! each step, so it takes one [`Occurrence`] at a time and reads the [`Note`]s that follow.
 
 mod hosts;
 mod links;
@@ -26,11 +26,11 @@ use bftfs_proto::message::{Message, Request};
 use bftfs_proto::replica::Fault;
 use bftfs_proto::types::{ClientId, Mono, Now, Principal, Seq, Wall};
 
-pub use hosts::Host;
+pub use hosts::Server;
 use links::Links;
-pub use links::{End, Fate, Flight, Packet, framed};
+pub use links::{End, Flight, Packet, Routing, framed};
 pub use mounts::User;
-pub use programs::{File, as_root, encode, lookup, mkdir};
+pub use programs::{Descriptor, as_root, encode, lookup, mkdir};
 
 /// A millisecond, in nanoseconds like all times here.
 pub const MILLI: u64 = 1_000_000;
@@ -48,7 +48,7 @@ thread_local! {
 
 /// What happens next.
 #[derive(Debug)]
-pub enum Event {
+pub enum Occurrence {
     /// A message reaches the end of its link.
     Arrival(Box<Flight>),
     /// A timer or a read of this machine or mount is due.
@@ -102,7 +102,7 @@ pub struct Net {
     /// Whether journals drop the records that a stored checkpoint covers.
     pub truncates: bool,
     /// The machines, in the order in which they were added.
-    pub hosts: Vec<Host>,
+    pub hosts: Vec<Server>,
     /// The mounts, likewise.
     pub users: Vec<User>,
     /// Everything that was sent, whatever its fate.
@@ -117,7 +117,7 @@ pub struct Net {
     pub notes: Option<VecDeque<Note>>,
     /// The last number of a ticket or a packet.
     pub counter: u64,
-    /// When [`Event::Policy`] is due.
+    /// When [`Occurrence::Policy`] is due.
     pub policy_at: u64,
     links: Links,
 }
@@ -188,7 +188,7 @@ impl Net {
 
     /// A line for each machine that runs.
     pub fn summary(&self) -> String {
-        let line = |host: &Host| {
+        let line = |host: &Server| {
             let (s, generation) = (host.replica.status(), host.replica.members().generation);
             format!(
                 "\n  replica {}: generation {generation}, view {} (begun: {}), executed {}, \
@@ -219,9 +219,9 @@ impl Net {
             self.nanos = self.next_due().0.min(end).max(self.nanos + HOP);
             let arrived: Vec<Flight> = iter::from_fn(|| self.links.take_due(self.nanos)).collect();
             arrived.into_iter().for_each(|flight| self.deliver(flight));
-            self.ends().for_each(|end| self.handle(Event::Wake(end)));
+            self.ends().for_each(|end| self.handle(Occurrence::Wake(end)));
             if self.policy_at <= self.nanos {
-                self.handle(Event::Policy);
+                self.handle(Occurrence::Policy);
             }
         }
         done(self)
@@ -229,12 +229,12 @@ impl Net {
 
     /// Lets time pass until the next event, which the caller must [handle](Self::handle), or else
     /// until `end`.
-    pub fn next_event(&mut self, end: u64) -> Option<Event> {
+    pub fn next_event(&mut self, end: u64) -> Option<Occurrence> {
         let (due, timer) = self.next_due();
         self.nanos = due.clamp(self.nanos, end);
         let event = || match self.links.take_due(due) {
-            Some(flight) => Event::Arrival(Box::new(flight)),
-            None => timer.map_or(Event::Policy, Event::Wake),
+            Some(flight) => Occurrence::Arrival(Box::new(flight)),
+            None => timer.map_or(Occurrence::Policy, Occurrence::Wake),
         };
         (due <= end).then(event)
     }
@@ -250,12 +250,12 @@ impl Net {
     }
 
     /// Lets an event happen now.
-    pub fn handle(&mut self, event: Event) {
+    pub fn handle(&mut self, event: Occurrence) {
         match event {
-            Event::Arrival(flight) => self.deliver(*flight),
-            Event::Wake(End::Machine(at)) => self.wake_machine(at),
-            Event::Wake(End::Mount(at)) => self.wake_mount(at),
-            Event::Policy => {
+            Occurrence::Arrival(flight) => self.deliver(*flight),
+            Occurrence::Wake(End::Machine(at)) => self.wake_machine(at),
+            Occurrence::Wake(End::Mount(at)) => self.wake_mount(at),
+            Occurrence::Policy => {
                 self.policy_at = self.nanos + TICK_NANOS;
                 (0..self.hosts.len()).for_each(|at| self.follow_policy(at));
             }

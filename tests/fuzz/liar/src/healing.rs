@@ -5,7 +5,7 @@ use bftfs_fs::policy::{SILENCE_NANOS_MAX, TICK_NANOS};
 use bftfs_proto::client::ClientInput;
 use bftfs_proto::config::{LEASE_NANOS, VIEW_TIMEOUT_NANOS, VIEW_TIMEOUT_NANOS_MAX};
 use bftfs_proto::level::LEVEL_MIN;
-use bftfs_sim::scripted::{Host, SECOND};
+use bftfs_sim::scripted::{SECOND, Server};
 
 use crate::judge::names::Name;
 use crate::moves::{ADMIN, Change, ChangeKind};
@@ -44,7 +44,7 @@ impl Run<'_> {
         if self.cast.level > LEVEL_MIN {
             self.run(if self.change.is_some() { TICK_NANOS } else { 0 });
             let begun = self.net.nanos;
-            let waits = |member: &Host| member.reports_since.is_some_and(|at| at <= begun);
+            let waits = |member: &Server| member.reports_since.is_some_and(|at| at <= begun);
             self.expect("a replica cannot report", |run| !run.members().any(waits));
         }
     }
@@ -81,7 +81,7 @@ impl Run<'_> {
     }
 
     /// The correct machines that have a place when all that was agreed is in effect.
-    fn members(&self) -> impl Iterator<Item = &Host> {
+    fn members(&self) -> impl Iterator<Item = &Server> {
         let change = self.change.filter(|change| change.is_agreed);
         let has_place = move |at: &usize| match change {
             Some(Change { kind, replica, .. }) => *at != replica || kind == ChangeKind::Key,

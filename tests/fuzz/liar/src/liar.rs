@@ -12,7 +12,7 @@ use bftfs_proto::config::{EPOCH_VIEWS, PIPELINE_BATCHES};
 use bftfs_proto::engine::{Input, Record, To};
 use bftfs_proto::message::{Data, Message, Promise, Reply, Status};
 use bftfs_proto::types::{Principal, Seq, View};
-use bftfs_sim::scripted::{End, Event, HOP, Host, framed};
+use bftfs_sim::scripted::{End, HOP, Occurrence, Server, framed};
 
 use crate::rules::{Ends, Rule, bit};
 use crate::run::{Run, trace};
@@ -57,7 +57,7 @@ impl Liar {
 
 impl Run<'_> {
     /// The liar's machine.
-    fn own(&self) -> &Host {
+    fn own(&self) -> &Server {
         &self.net.hosts[self.cast.liar]
     }
 
@@ -153,7 +153,7 @@ impl Run<'_> {
         for flight in self.net.flights(from, receivers, message).into_iter().flatten() {
             match later {
                 Some(nanos) => self.net.launch(nanos, flight),
-                None => self.handle(Event::Arrival(Box::new(flight))),
+                None => self.handle(Occurrence::Arrival(Box::new(flight))),
             }
         }
     }

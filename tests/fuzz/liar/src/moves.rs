@@ -6,7 +6,7 @@ use bftfs_fs::policy::SILENCE_NANOS_MAX;
 use bftfs_proto::config::LEASE_NANOS;
 use bftfs_proto::engine::{Input, Record, Recovery};
 use bftfs_proto::types::ReplicaId;
-use bftfs_sim::scripted::{End, Fate, HOP, Host, MILLI, SECOND};
+use bftfs_sim::scripted::{End, HOP, MILLI, Routing, SECOND, Server};
 
 use crate::judge::names::Name;
 use crate::rules::{Ends, Kind, Rule, bit};
@@ -138,7 +138,7 @@ impl<'a> Run<'a> {
             Pause::Returned => self.until(SECOND, Self::have_calls_returned),
             Pause::Stable => self.until_more(300 * MILLI, |of| of.replica.stable().0, u64::max),
             Pause::View => {
-                let begun = |of: &Host| of.replica.view().0 * u64::from(of.replica.is_active());
+                let begun = |of: &Server| of.replica.view().0 * u64::from(of.replica.is_active());
                 self.until_more(1200 * MILLI, begun, u64::wrapping_add)
             }
             Pause::Epoch if is_changing => {
@@ -155,7 +155,7 @@ impl<'a> Run<'a> {
     }
 
     /// Runs until the sum or the maximum of a number of all machines has grown.
-    fn until_more(&mut self, nanos: u64, of: fn(&Host) -> u64, all: fn(u64, u64) -> u64) -> bool {
+    fn until_more(&mut self, nanos: u64, of: fn(&Server) -> u64, all: fn(u64, u64) -> u64) -> bool {
         let count = |run: &Self| run.net.hosts.iter().map(of).fold(0, all);
         let before = count(self);
         self.until(nanos, |run| count(run) > before)
@@ -258,10 +258,15 @@ impl<'a> Run<'a> {
         let peers =
             [(4, Ends::MAX), (3, one), (1, !one), (1, u16::from_le_bytes([some, some >> 5]))];
         let peers = dice.weighted(&peers);
-        let [short, long, longer] = [1, 30, 300].map(|millis| Fate::Delay(millis * MILLI));
-        let fate =
-            dice.weighted(&[(9, Fate::Lose), (3, Fate::Hold), (2, short), (1, long), (1, longer)]);
-        Rule { end, peers, outward: way.0, inward: way.1, kinds, fate, is_lie: false }
+        let [short, long, longer] = [1, 30, 300].map(|millis| Routing::Delay(millis * MILLI));
+        let routing = dice.weighted(&[
+            (9, Routing::Lose),
+            (3, Routing::Hold),
+            (2, short),
+            (1, long),
+            (1, longer),
+        ]);
+        Rule { end, peers, outward: way.0, inward: way.1, kinds, routing, is_lie: false }
     }
 
     /// All rules of the network end, or any one rule.

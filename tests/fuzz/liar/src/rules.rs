@@ -1,7 +1,7 @@
 //! The rules by which the network or the liar loses, holds or delays messages.
 
 use bftfs_proto::message::{Data, Message};
-use bftfs_sim::scripted::{End, Fate, HOP, Packet};
+use bftfs_sim::scripted::{End, HOP, Packet, Routing};
 use fastrand::Rng;
 
 use crate::run::{Run, trace};
@@ -87,7 +87,7 @@ pub(crate) struct Rule {
     pub(crate) outward: bool,
     pub(crate) inward: bool,
     pub(crate) kinds: u16,
-    pub(crate) fate: Fate,
+    pub(crate) routing: Routing,
     /// The liar does this, and not the network. It may go on for ever.
     pub(crate) is_lie: bool,
 }
@@ -95,8 +95,8 @@ pub(crate) struct Rule {
 impl Rule {
     /// The network loses everything from and to this end.
     pub(crate) fn cut(end: End) -> Self {
-        let (peers, kinds, fate) = (Ends::MAX, u16::MAX, Fate::Lose);
-        Self { end, peers, outward: true, inward: true, kinds, fate, is_lie: false }
+        let (peers, kinds, routing) = (Ends::MAX, u16::MAX, Routing::Lose);
+        Self { end, peers, outward: true, inward: true, kinds, routing, is_lie: false }
     }
 
     fn concerns(&self, Packet { from, to, message }: &Packet) -> bool {
@@ -116,10 +116,10 @@ impl Run<'_> {
         let kinds = Kind::ALL.iter().filter(|kind| rule.kinds & kind.bit() != 0);
         let peers = self.net.ends().filter(|end| rule.peers & bit(*end) != 0 && *end != rule.end);
         let way = [if rule.inward { "<" } else { "" }, if rule.outward { ">" } else { "" }];
-        let (Rule { end, fate, .. }, way) = (rule, way.join("-"));
+        let (Rule { end, routing, .. }, way) = (rule, way.join("-"));
         trace!(
             self,
-            "{fate:?} {end:?} {way} {:?}: {:?}",
+            "{routing:?} {end:?} {way} {:?}: {:?}",
             Vec::from_iter(peers),
             Vec::from_iter(kinds)
         );
@@ -140,10 +140,10 @@ impl Run<'_> {
         let (rules, cast) = (self.rules.clone(), self.cast);
         let mut rng = Rng::with_seed(self.net.counter << 8 | u64::from(cast.jitter));
         self.net.rule(move |packet| match rules.iter().rev().find(|rule| rule.concerns(packet)) {
-            Some(rule) => rule.fate,
-            None if packet.concerns(cast.liar) => Fate::Delay(HOP / 2),
-            None if cast.jitter == 0 => Fate::Pass,
-            None => Fate::Delay(HOP * rng.u64(1..5)),
+            Some(rule) => rule.routing,
+            None if packet.concerns(cast.liar) => Routing::Delay(HOP / 2),
+            None if cast.jitter == 0 => Routing::Pass,
+            None => Routing::Delay(HOP * rng.u64(1..5)),
         });
     }
 }

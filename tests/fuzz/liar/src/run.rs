@@ -12,7 +12,7 @@ use bftfs_proto::engine::{Input, Record, To};
 use bftfs_proto::level::{LEVEL, cluster_id};
 use bftfs_proto::message::Message;
 use bftfs_proto::types::{ClientId, Principal};
-use bftfs_sim::scripted::{End, Event, Host, MILLI, Net, Note, Packet, SECOND};
+use bftfs_sim::scripted::{End, MILLI, Net, Note, Occurrence, Packet, SECOND, Server};
 
 use crate::Options;
 use crate::calls::OpenCall;
@@ -27,7 +27,7 @@ const BEGIN: u64 = 10 * SECOND;
 /// No step begins later. A mount that was away for this long still has its session.
 const LAST_STEP: u64 = BEGIN + 25 * SECOND;
 
-/// Host k begins with key k. This one is for a new machine or a new key.
+/// Machine k begins with key k. This one is for a new machine or a new key.
 pub(crate) const NEXT_KEY: usize = 5;
 /// Mount k has this key plus k, and the liar's client the one after theirs.
 pub(crate) const CLIENT_KEYS: usize = 6;
@@ -38,7 +38,8 @@ pub(crate) const ACCOMPLICE: ClientId = ClientId(4);
 macro_rules! trace {
     ($run:expr, $($text:tt)*) => {
         if $run.options.trace {
-            let (seconds, micros) = ($run.net.nanos / 1_000_000_000, $run.net.nanos / 1000 % 1_000_000);
+            let nanos = $run.net.nanos;
+            let (seconds, micros) = (nanos / 1_000_000_000, nanos / 1000 % 1_000_000);
             println!("{seconds:3}.{micros:06} {:.400}", format!($($text)*));
         }
     };
@@ -64,7 +65,7 @@ fn verify(key: &PublicKey, digest: &Digest, signature: &Signature) -> Result<(),
     if sign(key, digest) == *signature { Ok(()) } else { Err(Reject::Signature) }
 }
 
-pub(crate) fn has_next_key(machine: &Host) -> bool {
+pub(crate) fn has_next_key(machine: &Server) -> bool {
     machine.signer.public() == signer(NEXT_KEY).public()
 }
 
@@ -155,7 +156,7 @@ impl<'a> Run<'a> {
     }
 
     /// The highest of a number among the correct machines.
-    pub(crate) fn highest<T: Ord + Default>(&self, of: impl Fn(&Host) -> T) -> T {
+    pub(crate) fn highest<T: Ord + Default>(&self, of: impl Fn(&Server) -> T) -> T {
         self.correct().map(|at| of(&self.net.hosts[at])).max().unwrap_or_default()
     }
 
@@ -183,8 +184,8 @@ impl<'a> Run<'a> {
         is_done
     }
 
-    pub(crate) fn handle(&mut self, event: Event) {
-        if let Event::Arrival(flight) = &event
+    pub(crate) fn handle(&mut self, event: Occurrence) {
+        if let Occurrence::Arrival(flight) = &event
             && self.net.carries(flight)
         {
             let Packet { from, to, message } = &flight.packet;

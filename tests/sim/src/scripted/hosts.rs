@@ -21,7 +21,7 @@ use super::{HOP, Net, Note, SECOND};
 
 /// A machine: a replica, its policy and its disk.
 #[derive(Debug)]
-pub struct Host {
+pub struct Server {
     /// The replica that it runs as.
     pub id: ReplicaId,
     /// Its key.
@@ -68,7 +68,7 @@ pub struct Host {
 /// What a machine has after a crash: blocks, journal and checkpoint.
 type Disk = (Arc<Memory>, Vec<Record>, Option<StateRoot>);
 
-impl Host {
+impl Server {
     fn timeout(&self) -> Option<u64> {
         self.replica.poll_timeout().filter(|_| self.runs).map(|due| due.0.max(self.rests_until))
     }
@@ -94,10 +94,10 @@ impl Net {
 
     /// Starts a machine again, with its disk and its cluster file.
     pub fn restart(&mut self, at: usize, signer: Signer) {
-        let Host { id, known, blocks, records, stored, views, .. } = &self.hosts[at];
+        let Server { id, known, blocks, records, stored, views, .. } = &self.hosts[at];
         let disk = (blocks.clone(), records.clone(), *stored);
         let booted = self.boot(self.nanos, *id, signer, known.clone(), disk);
-        self.hosts[at] = Host { has_restarted: true, views: *views, ..booted };
+        self.hosts[at] = Server { has_restarted: true, views: *views, ..booted };
     }
 
     /// Gives a machine the cluster file of another, for its next start.
@@ -111,7 +111,14 @@ impl Net {
         self.restart(at, signer);
     }
 
-    fn boot(&self, nanos: u64, id: ReplicaId, signer: Signer, known: Cluster, disk: Disk) -> Host {
+    fn boot(
+        &self,
+        nanos: u64,
+        id: ReplicaId,
+        signer: Signer,
+        known: Cluster,
+        disk: Disk,
+    ) -> Server {
         let (blocks, records, stored) = disk;
         let source: Arc<dyn Source> = blocks.clone();
         let setup = Setup { cluster: known.clone(), me: id, signer: signer.clone(), source };
@@ -125,7 +132,7 @@ impl Net {
         let reporter = Reporter::new(id, known.id, signer.clone());
         let policy = ReplicaPolicy::new(id, known.id, signer.clone(), self.level, None);
         replica.policy = Some(policy.with_patience(self.patience));
-        Host {
+        Server {
             id,
             signer,
             last: (replica.view(), replica.stable()),
@@ -161,13 +168,13 @@ impl Net {
     /// Carries out the outputs of a replica. After a start, they wait for this or the next step.
     pub fn flush(&mut self, at: usize) {
         let now = self.now();
-        let Host { replica, known, .. } = &mut self.hosts[at];
+        let Server { replica, known, .. } = &mut self.hosts[at];
         if replica.members().generation > known.members.generation {
             known.follow(replica.members().clone());
         }
         loop {
             self.observe(at);
-            let Host { replica, syncs, .. } = &mut self.hosts[at];
+            let Server { replica, syncs, .. } = &mut self.hosts[at];
             replica.collect(|_, _| {});
             if let Some((written, last)) = replica.take_records().filter(|_| *syncs) {
                 replica.on_durable(last);
@@ -181,13 +188,13 @@ impl Net {
             }
             released.into_iter().for_each(|release| self.carry_out(at, release));
         }
-        let Host { blocks, bucket: (nanos, _), reads, .. } = &mut self.hosts[at];
+        let Server { blocks, bucket: (nanos, _), reads, .. } = &mut self.hosts[at];
         reads.extend(blocks.take_reads().into_iter().map(|digest| (self.nanos + *nanos, digest)));
     }
 
     /// Notes the views and decisions of a replica since its last step.
     fn observe(&mut self, at: usize) {
-        let Host { replica, views, last, .. } = &mut self.hosts[at];
+        let Server { replica, views, last, .. } = &mut self.hosts[at];
         let (view, executed) = mem::replace(last, (replica.view(), replica.executed()));
         *views += u32::from(view != replica.view());
         if let Some(notes) = &mut self.notes {
@@ -269,7 +276,7 @@ impl Net {
 
     pub(super) fn follow_policy(&mut self, at: usize) {
         let now = self.now();
-        let Host { replica, reports_since, runs: true, .. } = &mut self.hosts[at] else {
+        let Server { replica, reports_since, runs: true, .. } = &mut self.hosts[at] else {
             return;
         };
         let (me, outputs) = (replica.own_client(), replica.tick(now));
@@ -309,7 +316,7 @@ impl Net {
 
     /// A request that a replica signs as its own client.
     pub fn request_of(&self, at: usize, body: Body) -> Request {
-        let Host { id, signer, .. } = &self.hosts[at];
+        let Server { id, signer, .. } = &self.hosts[at];
         Request::new(id.as_client(), body, *id).sign(&self.cluster.id, signer)
     }
 }

@@ -62,7 +62,7 @@ pub struct Flight {
 
 /// What the network, or a faulty sender, does with a packet.
 #[derive(Clone, Copy, Debug)]
-pub enum Fate {
+pub enum Routing {
     /// It takes a [`HOP`].
     Pass,
     /// It never arrives.
@@ -77,12 +77,12 @@ pub(super) struct Links {
     /// By the time of their arrival, and then in the order in which they were sent.
     under_way: BTreeMap<(u64, u64), Flight>,
     held: Vec<Flight>,
-    rule: Box<dyn FnMut(&Packet) -> Fate>,
+    rule: Box<dyn FnMut(&Packet) -> Routing>,
 }
 
 impl Default for Links {
     fn default() -> Self {
-        Self { under_way: BTreeMap::new(), held: Vec::new(), rule: Box::new(|_| Fate::Pass) }
+        Self { under_way: BTreeMap::new(), held: Vec::new(), rule: Box::new(|_| Routing::Pass) }
     }
 }
 
@@ -116,19 +116,19 @@ pub fn framed(from: Principal, message: &Message) -> Option<Verified<Message>> {
 
 impl Net {
     /// Sets the rule for packets, also for those that are held.
-    pub fn rule(&mut self, rule: impl FnMut(&Packet) -> Fate + 'static) {
+    pub fn rule(&mut self, rule: impl FnMut(&Packet) -> Routing + 'static) {
         self.links.rule = Box::new(rule);
         mem::take(&mut self.links.held).into_iter().for_each(|flight| self.route(flight));
     }
 
     /// Sets the rule that these packets are lost, and the others pass.
     pub fn lose(&mut self, these: impl Fn(&Packet) -> bool + 'static) {
-        self.rule(move |packet| if these(packet) { Fate::Lose } else { Fate::Pass });
+        self.rule(move |packet| if these(packet) { Routing::Lose } else { Routing::Pass });
     }
 
     /// Sets the rule that every packet passes.
     pub fn heal(&mut self) {
-        self.rule(|_| Fate::Pass);
+        self.rule(|_| Routing::Pass);
     }
 
     /// Whether no packet is under way.
@@ -234,10 +234,10 @@ impl Net {
 
     fn route(&mut self, flight: Flight) {
         match (self.links.rule)(&flight.packet) {
-            Fate::Pass => self.launch(HOP, flight),
-            Fate::Delay(nanos) => self.launch(nanos, flight),
-            Fate::Hold => self.links.held.push(flight),
-            Fate::Lose => {}
+            Routing::Pass => self.launch(HOP, flight),
+            Routing::Delay(nanos) => self.launch(nanos, flight),
+            Routing::Hold => self.links.held.push(flight),
+            Routing::Lose => {}
         }
     }
 
@@ -263,11 +263,9 @@ impl Net {
     /// The last reply of a machine to a mount.
     #[track_caller]
     pub fn last_reply(&self, machine: usize, mount: usize) -> Reply {
-        let reply = self.last(|Packet { from, to, message }| match message {
-            Message::Reply(reply) if (*from, *to) == (Machine(machine), Mount(mount)) => {
-                Some(reply.clone())
-            }
-            _ => None,
+        let reply = self.last(|Packet { from, to, message }| {
+            let Message::Reply(reply) = message else { return None };
+            ((*from, *to) == (Machine(machine), Mount(mount))).then(|| reply.clone())
         });
         reply.expect("it has replied")
     }

@@ -223,9 +223,9 @@ impl Net {
 
     /// The last request of a mount.
     pub fn last_request(&self, mount: usize) -> Request {
-        let request = self.last(|packet| match &packet.message {
-            Message::Request(request) if packet.from == Mount(mount) => Some(request.clone()),
-            _ => None,
+        let request = self.last(|packet| {
+            let Message::Request(request) = &packet.message else { return None };
+            (packet.from == Mount(mount)).then(|| request.clone())
         });
         request.expect("it sent one")
     }

@@ -8,7 +8,7 @@ use super::{MILLI, Net, SECOND, key};
 
 /// An open file.
 #[derive(Clone, Copy, Debug)]
-pub struct File {
+pub struct Descriptor {
     mount: usize,
     open: OpenId,
     /// Its inode.
@@ -65,32 +65,32 @@ impl Net {
 
     /// Opens a file, which is made if necessary.
     #[track_caller]
-    pub fn open(&mut self, mount: usize, parent: Ino, name: &'static str) -> File {
+    pub fn open(&mut self, mount: usize, parent: Ino, name: &'static str) -> Descriptor {
         let (name, exclusive, truncate) = (name.into(), false, false);
         let create = Operation::Create { parent, name, mode: 0o644, exclusive, mask: 6, truncate };
         let (open, call) = (OpenId(self.counter), as_root(create));
         match self.perform(mount, FileCall::Open { open, call, writes: true }) {
-            Ok(Response::Attributes(found)) => File { mount, open, ino: found.ino },
+            Ok(Response::Attributes(found)) => Descriptor { mount, open, ino: found.ino },
             other => panic!("{other:?}"),
         }
     }
 
     /// write(2) with O_APPEND.
     #[track_caller]
-    pub fn append(&mut self, File { mount, open, ino }: File, text: &'static str) {
+    pub fn append(&mut self, Descriptor { mount, open, ino }: Descriptor, text: &'static str) {
         let parts = vec![Operation::Write { ino, offset: 0, append: true, data: text.into() }];
         self.perform(mount, FileCall::Change { open, parts, synced: false }).unwrap();
     }
 
     /// fsync(2).
     #[track_caller]
-    pub fn fsync(&mut self, file: File) -> Outcome {
+    pub fn fsync(&mut self, file: Descriptor) -> Outcome {
         self.perform(file.mount, FileCall::Sync(file.open))
     }
 
     /// F_SETLK of the first byte.
     #[track_caller]
-    pub fn lock(&mut self, File { mount, open, .. }: File, kind: LockKind) -> Outcome {
+    pub fn lock(&mut self, Descriptor { mount, open, .. }: Descriptor, kind: LockKind) -> Outcome {
         let lock = Lock { start: 0, end: 0, kind, owner: 1, pid: 1 };
         self.perform(mount, FileCall::Lock { open, lock, class: LockClass::Fcntl, wait: false })
     }

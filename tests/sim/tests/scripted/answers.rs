@@ -14,17 +14,17 @@ use super::liar::Liar;
 /// Perhaps the first request `comes_again`, which the network had delayed.
 fn second_opening(comes_again: bool) {
     let net = &mut Net::new(4);
-    net.rule(|_| Fate::Hold);
+    net.rule(|_| Routing::Hold);
     let (_, second) = (net.mount(1), net.mount(1));
     let first = Message::Request(net.last_request(second));
     net.rule(|packet| match &packet.message {
-        Message::Commit(_) => Fate::Hold,
+        Message::Commit(_) => Routing::Hold,
         Message::Request(request)
             if matches!(request.body, Body::Open(2, _)) && matches!(packet.to, Machine(0 | 1)) =>
         {
-            Fate::Lose
+            Routing::Lose
         }
-        _ => Fate::Pass,
+        _ => Routing::Pass,
     });
     net.run(MILLI);
     [2, 3].into_iter().for_each(|at| net.step(at, Input::Rotate));
@@ -32,8 +32,8 @@ fn second_opening(comes_again: bool) {
     liar.propose(net, &[2, 3], &[&net.last_request(second)], true);
     net.run(MILLI);
     net.rule(|packet| match packet.message {
-        Message::Prepare(_) => Fate::Hold,
-        _ => Fate::Pass,
+        Message::Prepare(_) => Routing::Hold,
+        _ => Routing::Pass,
     });
     net.run(MILLI);
     for to in [2, 3].into_iter().filter(|_| comes_again) {

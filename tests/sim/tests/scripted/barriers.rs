@@ -227,9 +227,9 @@ fn a_client_cannot_spoil_the_signature_of_its_request_in_flight() {
     net.run(50 * MILLI);
     let before = net.hosts[0].replica.executed();
     net.rule(move |packet| match packet.message {
-        _ if packet.from == Mount(two) => Fate::Lose,
-        Message::Prepare(_) | Message::Fetch(_) => Fate::Hold,
-        _ => Fate::Pass,
+        _ if packet.from == Mount(two) => Routing::Lose,
+        Message::Prepare(_) | Message::Fetch(_) => Routing::Hold,
+        _ => Routing::Pass,
     });
     net.submit(admin, new_key(NEW));
     net.run(MILLI);
@@ -242,9 +242,9 @@ fn a_client_cannot_spoil_the_signature_of_its_request_in_flight() {
     };
     assert!(net.sent.iter().any(proposes), "the scene needs the request in flight");
     net.rule(move |packet| match packet.message {
-        _ if packet.from == Mount(two) => Fate::Lose,
-        Message::Fetch(_) => Fate::Hold,
-        _ => Fate::Pass,
+        _ if packet.from == Mount(two) => Routing::Lose,
+        Message::Fetch(_) => Routing::Hold,
+        _ => Routing::Pass,
     });
     let is_decided = net.until(SECOND, |net| net.hosts[0].replica.executed() > before);
     assert!(is_decided, "the scene needs the key decided");

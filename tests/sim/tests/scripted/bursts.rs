@@ -15,11 +15,11 @@ use super::liar::Liar;
 /// The milliseconds of so many calls at once, which replica 0 looks at late and does not answer.
 fn together(net: &mut Net, calls: usize, delay_millis: u64) -> Vec<u64> {
     net.rule(move |it| match (it.from, it.to, &it.message) {
-        (Machine(0), _, Message::Reply(_)) => Fate::Lose,
+        (Machine(0), _, Message::Reply(_)) => Routing::Lose,
         (_, Machine(0), Message::Request(_) | Message::Data(_)) => {
-            Fate::Delay(delay_millis * MILLI)
+            Routing::Delay(delay_millis * MILLI)
         }
-        _ => Fate::Pass,
+        _ => Routing::Pass,
     });
     let began = net.nanos;
     let tickets: Vec<u64> = (0..calls).map(|_| net.submit(0, Operation::Null)).collect();

@@ -152,9 +152,9 @@ fn old_certificates_do_not_keep_a_replica_from_the_current_state() {
         }
     }
     net.rule(|packet| match packet.message {
-        _ if packet.from == Machine(2) => Fate::Lose,
-        Message::Data(Data::Block(..)) => Fate::Lose,
-        _ => Fate::Delay(20 * MILLI),
+        _ if packet.from == Machine(2) => Routing::Lose,
+        Message::Data(Data::Block(..)) => Routing::Lose,
+        _ => Routing::Delay(20 * MILLI),
     });
     let has_asked = |net: &Net, root: &StateRoot| {
         net.sent.iter().any(|packet| match &packet.message {

@@ -24,7 +24,7 @@ fn a_local_lock_outlasts_a_view_change_and_its_delegation() {
         assert_eq!(net.nanos, before, "both are local");
         net.rule(move |packet| {
             let is_cut = [packet.from, packet.to].contains(&Mount(holder));
-            if is_cut { Fate::Hold } else { Fate::Pass }
+            if is_cut { Routing::Hold } else { Routing::Pass }
         });
         net.begin_plain(rival, lookup(top.ino, "file"));
         [1, 2].into_iter().for_each(|at| net.step(at, Input::Rotate));

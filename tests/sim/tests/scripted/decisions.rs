@@ -18,9 +18,9 @@ const FAULTY: End = Machine(1);
 fn decide_before(net: &mut Net, mount: usize, checkpoint: u64, away: usize) {
     net.order_to(mount, checkpoint - 2);
     net.rule(move |packet| match packet.message {
-        _ if packet.concerns(away) => Fate::Lose,
-        Message::Checkpoint(_) | Message::Data(_) if packet.from == FAULTY => Fate::Lose,
-        _ => Fate::Pass,
+        _ if packet.concerns(away) => Routing::Lose,
+        Message::Checkpoint(_) | Message::Data(_) if packet.from == FAULTY => Routing::Lose,
+        _ => Routing::Pass,
     });
     net.call(mount, mkdir(ROOT, "a")).unwrap();
     net.order_to(mount, checkpoint);
@@ -40,10 +40,10 @@ fn number_twice(stores: bool) {
     decide_before(net, one, 256, 3);
     net.restart(2, key(2));
     net.rule(|packet| match packet.message {
-        _ if packet.concerns(0) => Fate::Lose,
-        Message::ViewChange(_) | Message::NewView(_) => Fate::Pass,
-        _ if packet.from == FAULTY => Fate::Lose,
-        _ => Fate::Pass,
+        _ if packet.concerns(0) => Routing::Lose,
+        Message::ViewChange(_) | Message::NewView(_) => Routing::Pass,
+        _ if packet.from == FAULTY => Routing::Lose,
+        _ => Routing::Pass,
     });
     let decided = |seq| (Seq(seq), net.hosts[3].replica.decided(Seq(seq)).unwrap());
     let batches = (129..255).map(decided).collect();
@@ -77,9 +77,9 @@ fn control_a_fetched_state_was_stored() {
 fn show_view_to_laggard(net: &mut Net, mount: usize) -> Liar {
     decide_before(net, mount, 128, 2);
     net.rule(|packet| match packet.message {
-        Message::NewView(_) if (packet.from, packet.to) == (FAULTY, Machine(2)) => Fate::Pass,
-        _ if packet.from == FAULTY || packet.concerns(2) => Fate::Lose,
-        _ => Fate::Pass,
+        Message::NewView(_) if (packet.from, packet.to) == (FAULTY, Machine(2)) => Routing::Pass,
+        _ if packet.from == FAULTY || packet.concerns(2) => Routing::Lose,
+        _ => Routing::Pass,
     });
     // Any reason for a change of the view will do.
     [0, 3].into_iter().for_each(|at| net.step(at, Input::Rotate));

@@ -68,7 +68,9 @@ fn crowded_primary(waiting: usize, within: u32) -> bool {
     let net = &mut Net::new(4);
     let (mount, writer, reader) = (net.mount(1), net.mount(2), net.mount_with(3, key(103), true));
     net.run(SECOND);
-    net.rule(|it| if it.is_between_machines() { Fate::Delay(20 * MILLI) } else { Fate::Pass });
+    net.rule(
+        |it| if it.is_between_machines() { Routing::Delay(20 * MILLI) } else { Routing::Pass },
+    );
     let (mut numbers, mut made) = (2.., 0);
     let mut making = net.submit(writer, mkdir(ROOT, "0"));
     for millis in 0..within {

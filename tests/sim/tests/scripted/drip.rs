@@ -37,7 +37,7 @@ fn rewrite(net: &mut Net, ino: Ino, checkpoints: u64) -> (Vec<Checkpoint>, State
 }
 
 /// The blocks of a checkpoint, each page before its children.
-fn blocks_of(host: &Host, root: StateRoot) -> Vec<Digest> {
+fn blocks_of(host: &Server, root: StateRoot) -> Vec<Digest> {
     let (mut pages, mut blocks) = (vec![root.sessions, root.service], Vec::new());
     while let Some(page) = pages.pop() {
         blocks.push(page);

@@ -38,9 +38,9 @@ fn a_reply_with_a_false_history_slows_no_call() {
     net.rule(|it| match (it.from, it.to, &it.message) {
         (Machine(1), Mount(_), _)
         | (Machine(1), _, Message::Status(_))
-        | (Machine(1), Machine(3), Message::Prepare(_) | Message::Commit(_)) => Fate::Lose,
-        (Machine(2), Machine(3), _) => Fate::Delay(6 * MILLI),
-        _ => Fate::Pass,
+        | (Machine(1), Machine(3), Message::Prepare(_) | Message::Commit(_)) => Routing::Lose,
+        (Machine(2), Machine(3), _) => Routing::Delay(6 * MILLI),
+        _ => Routing::Pass,
     });
     for _ in 0..300 {
         let (began, ticket) = (net.nanos, net.submit(mount, Operation::Null));

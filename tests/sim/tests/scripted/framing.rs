@@ -225,11 +225,11 @@ fn a_change_of_replicas_gives_a_faulty_primary_only_one_more_turn() {
             if packet.to == FAULTY
                 && matches!(&request.body, Body::Operation(.., call) if *call == victim) =>
         {
-            Fate::Lose
+            Routing::Lose
         }
-        Message::NewView(_) if packet.from == FAULTY => Fate::Delay(990 * MILLI),
-        Message::Status(_) if packet.from == FAULTY => Fate::Lose,
-        _ => Fate::Pass,
+        Message::NewView(_) if packet.from == FAULTY => Routing::Delay(990 * MILLI),
+        Message::Status(_) if packet.from == FAULTY => Routing::Lose,
+        _ => Routing::Pass,
     });
     for helper in [1, 1, 2, 2] {
         net.run(100 * MILLI);

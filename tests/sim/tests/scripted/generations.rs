@@ -59,12 +59,14 @@ fn read_after_sleep(next: bool) {
     let new = net.start(3, key(13), Vec::new());
     let rule = move |sleeps: bool| {
         move |packet: &Packet| match (packet.from, packet.to, &packet.message) {
-            (Machine(1 | 3), Mount(to), _) if to == reader => Fate::Pass,
-            (Mount(from), Machine(1 | 3), _) if from == reader => Fate::Pass,
-            _ if concerns(packet, Mount(reader)) || concerns(packet, Machine(3)) => Fate::Lose,
-            (_, Machine(1), Message::Checkpoint(claim)) if sleeps && claim.seq >= END => Fate::Lose,
-            (_, Machine(1), Message::Members(_) | Message::Data(_)) if sleeps => Fate::Lose,
-            _ => Fate::Pass,
+            (Machine(1 | 3), Mount(to), _) if to == reader => Routing::Pass,
+            (Mount(from), Machine(1 | 3), _) if from == reader => Routing::Pass,
+            _ if concerns(packet, Mount(reader)) || concerns(packet, Machine(3)) => Routing::Lose,
+            (_, Machine(1), Message::Checkpoint(claim)) if sleeps && claim.seq >= END => {
+                Routing::Lose
+            }
+            (_, Machine(1), Message::Members(_) | Message::Data(_)) if sleeps => Routing::Lose,
+            _ => Routing::Pass,
         }
     };
     net.rule(rule(true));
@@ -78,7 +80,7 @@ fn read_after_sleep(next: bool) {
     assert_eq!(net.hosts[1].replica.members().generation, 1 + u64::from(next));
     let awake = rule(false);
     net.rule(move |packet| match (packet.from, packet.to) {
-        (Machine(_), Machine(1)) => Fate::Hold,
+        (Machine(_), Machine(1)) => Routing::Hold,
         _ => awake(packet),
     });
     net.call(admin, mkdir(ROOT, "a")).unwrap();
@@ -90,7 +92,7 @@ fn read_after_sleep(next: bool) {
     });
     net.say(Machine(2), Mount(reader), echo.expect("it has answered"));
     net.run(MILLI);
-    net.rule(|_| Fate::Pass);
+    net.rule(|_| Routing::Pass);
     assert_eq!(net.wait(found).expect("an answer").map(drop), Ok(()), "mkdir had returned");
 }
 
@@ -117,11 +119,11 @@ fn read_on_new_link(writes: bool) {
     net.run(5 * SECOND);
     net.hosts[1].syncs = !writes;
     net.rule(move |packet| match (packet.from, packet.to, &packet.message) {
-        _ if concerns(packet, Mount(reader)) && packet.concerns(1) => Fate::Pass,
-        _ if apart(packet) => Fate::Lose,
-        (_, _, Message::PrePrepare(_)) => Fate::Pass,
-        (Machine(_), Machine(1), _) => Fate::Hold,
-        _ => Fate::Pass,
+        _ if concerns(packet, Mount(reader)) && packet.concerns(1) => Routing::Pass,
+        _ if apart(packet) => Routing::Lose,
+        (_, _, Message::PrePrepare(_)) => Routing::Pass,
+        (Machine(_), Machine(1), _) => Routing::Hold,
+        _ => Routing::Pass,
     });
     net.call(admin, mkdir(ROOT, "a")).unwrap();
     net.say(Mount(reader), Machine(1), Message::AskMembers(0));
@@ -195,12 +197,14 @@ fn cached_read(added: u32) {
     let net = &mut Net::new(4);
     let (writer, reader) = (net.mount(1), net.mount_with(2, key(102), true));
     net.rule(move |packet| match (packet.from, packet.to) {
-        (from, Machine(3)) if from == Mount(reader) => Fate::Lose,
-        _ => Fate::Pass,
+        (from, Machine(3)) if from == Mount(reader) => Routing::Lose,
+        _ => Routing::Pass,
     });
     net.run(3 * SECOND);
     assert_eq!(net.call(reader, lookup(ROOT, "a")), Err(Errno::ENOENT));
-    net.rule(move |packet| if concerns(packet, Mount(reader)) { Fate::Hold } else { Fate::Pass });
+    net.rule(
+        move |packet| if concerns(packet, Mount(reader)) { Routing::Hold } else { Routing::Pass },
+    );
     let began = net.nanos;
     for id in 4..4 + added {
         let new = net.start(id, key(10 + id), Vec::new());
@@ -214,7 +218,7 @@ fn cached_read(added: u32) {
     net.say(Mount(reader), Machine(2), Message::Dropped(session, u64::MAX));
     net.wait(made).expect("an answer").unwrap();
     let (found, took) = (net.submit(reader, lookup(ROOT, "a")), (net.nanos - began) / MILLI);
-    net.rule(|_| Fate::Pass);
+    net.rule(|_| Routing::Pass);
     let found = net.wait(found).expect("an answer").map(drop);
     assert_eq!(found, Ok(()), "mkdir had returned, {took} ms after the cut");
 }
@@ -274,12 +278,12 @@ fn certificate_with(signatures: usize) {
     net.start(4, key(14), Vec::new());
     net.hosts[4].replica.policy = None;
     net.rule(|packet| match &packet.message {
-        _ if packet.to != Machine(1) => Fate::Pass,
-        Message::Checkpoint(claim) if claim.seq < END => Fate::Pass,
-        Message::PrePrepare(proposal) if proposal.seq <= END => Fate::Pass,
-        Message::Prepare(votes) | Message::Commit(votes) if votes[0].seq <= END => Fate::Pass,
-        Message::Request(_) => Fate::Pass,
-        _ => Fate::Hold,
+        _ if packet.to != Machine(1) => Routing::Pass,
+        Message::Checkpoint(claim) if claim.seq < END => Routing::Pass,
+        Message::PrePrepare(proposal) if proposal.seq <= END => Routing::Pass,
+        Message::Prepare(votes) | Message::Commit(votes) if votes[0].seq <= END => Routing::Pass,
+        Message::Request(_) => Routing::Pass,
+        _ => Routing::Hold,
     });
     change(net, admin, &add(4), 4);
     while net.hosts[2].replica.reached() < Seq(512) {
@@ -293,7 +297,7 @@ fn certificate_with(signatures: usize) {
         net.say(Machine(2), Machine(1), stable.clone());
         net.run(100 * MILLI);
     }
-    net.rule(|_| Fate::Pass);
+    net.rule(|_| Routing::Pass);
     net.run(2 * SECOND);
     rotate(net);
     let kept = net.hosts[1].replica.stable_certificate().map(|(root, of)| (root.seq, of.len()));

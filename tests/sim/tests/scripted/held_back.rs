@@ -38,11 +38,11 @@ fn lured_into_a_transfer(lures: bool) {
     net.rule(move |it| match (it.from, it.to, &it.message) {
         (Machine(0), Mount(_), _)
         | (Machine(0), _, Message::Checkpoint(_))
-        | (Machine(0), Machine(1 | 2), Message::Data(Data::Stable(..))) => Fate::Lose,
-        (Machine(0), _, Message::Data(Data::Stable(..))) if !lures => Fate::Lose,
-        (Machine(0), _, Message::Data(Data::Block(..))) => Fate::Delay(95 * MILLI),
-        (_, Machine(3), Message::Decided(_)) => Fate::Delay(5 * MILLI),
-        _ => Fate::Pass,
+        | (Machine(0), Machine(1 | 2), Message::Data(Data::Stable(..))) => Routing::Lose,
+        (Machine(0), _, Message::Data(Data::Stable(..))) if !lures => Routing::Lose,
+        (Machine(0), _, Message::Data(Data::Block(..))) => Routing::Delay(95 * MILLI),
+        (_, Machine(3), Message::Decided(_)) => Routing::Delay(5 * MILLI),
+        _ => Routing::Pass,
     });
     let batch = Batch { requests: Vec::new(), time: net.now().wall };
     let other = PrePrepare { view: View(0), seq: Seq(128), batch, fast: false };

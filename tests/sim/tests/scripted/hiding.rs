@@ -120,9 +120,9 @@ fn backup_beside_writer(requests: u64) {
     let (writer, caller) = (net.mount(1), net.mount(2));
     let mut call = net.submit(caller, Operation::Null);
     net.rule(|it| match (it.from, it.to, &it.message) {
-        (Machine(1), to, _) if to != Machine(0) => Fate::Lose,
-        (Machine(3), _, Message::Prepare(_)) => Fate::Delay(2 * MILLI),
-        _ => Fate::Pass,
+        (Machine(1), to, _) if to != Machine(0) => Routing::Lose,
+        (Machine(3), _, Message::Prepare(_)) => Routing::Delay(2 * MILLI),
+        _ => Routing::Pass,
     });
     for step in 0..160 {
         if step % 5 == 0 {

@@ -37,7 +37,7 @@ fn send_to_all(net: &mut Net, mount: usize, request: &Request) {
 
 /// The links refuse this mount from now on.
 fn cut_off(net: &mut Net, mount: usize) {
-    net.rule(move |packet| if packet.from == Mount(mount) { Fate::Lose } else { Fate::Pass });
+    net.rule(move |packet| if packet.from == Mount(mount) { Routing::Lose } else { Routing::Pass });
 }
 
 /// A thief asks for a session with the highest number. The cluster reaches level 2, if it is not
@@ -211,9 +211,9 @@ fn a_new_key_of_a_busy_client_deposes_no_primary() {
         let (admin, busy) = (net.mount(1), net.mount(2));
         record_key(net, admin);
         net.rule(move |packet| match (packet.to, &packet.message) {
-            (Machine(0), Message::Data(Data::Request(_))) => Fate::Lose,
-            (Machine(0), _) if packet.from == Mount(busy) => Fate::Lose,
-            _ => Fate::Pass,
+            (Machine(0), Message::Data(Data::Request(_))) => Routing::Lose,
+            (Machine(0), _) if packet.from == Mount(busy) => Routing::Lose,
+            _ => Routing::Pass,
         });
         for number in 0..8 {
             net.submit(busy, mkdir(ROOT, &number.to_string()));
@@ -322,8 +322,8 @@ fn a_request_is_served_when_its_key_comes_back() {
         };
         // The primary has the request when its pipeline is full.
         net.rule(|packet| match packet.message {
-            Message::Prepare(_) => Fate::Hold,
-            _ => Fate::Pass,
+            Message::Prepare(_) => Routing::Hold,
+            _ => Routing::Pass,
         });
         let wrong = net.submit(admin, new_key(202, Some(plain())));
         for _ in 0..PIPELINE_BATCHES {
@@ -338,7 +338,7 @@ fn a_request_is_served_when_its_key_comes_back() {
         net.call(admin, new_key(102, Some(plain()))).unwrap();
         net.run(50 * MILLI);
         tell(net, 102);
-        net.rule(|_| Fate::Pass);
+        net.rule(|_| Routing::Pass);
         net.call(mount, mkdir(ROOT, "a")).unwrap();
         let repeats = |packet: &Packet| match &packet.message {
             Message::PrePrepare(of) => of.batch.requests.windows(2).any(|two| two[0] == two[1]),

@@ -50,12 +50,12 @@ fn late_new_view(shows: bool) {
     net.run(SECOND);
     let seq = net.hosts[0].replica.reached().next();
     net.rule(|packet| match &packet.message {
-        Message::PrePrepare(proposal) if proposal.view == View(0) => Fate::Lose,
-        Message::NewView(_) if packet.from == Machine(1) => Fate::Lose,
-        Message::ViewChange(change) if change.view == View(1) => Fate::Pass,
-        Message::Decided(_) | Message::Data(_) | Message::Request(_) => Fate::Pass,
-        _ if packet.to == LAGGARD => Fate::Hold,
-        _ => Fate::Pass,
+        Message::PrePrepare(proposal) if proposal.view == View(0) => Routing::Lose,
+        Message::NewView(_) if packet.from == Machine(1) => Routing::Lose,
+        Message::ViewChange(change) if change.view == View(1) => Routing::Pass,
+        Message::Decided(_) | Message::Data(_) | Message::Request(_) => Routing::Pass,
+        _ if packet.to == LAGGARD => Routing::Hold,
+        _ => Routing::Pass,
     });
     let made = net.submit(mount, mkdir(ROOT, "a"));
     net.run(MILLI);
@@ -71,7 +71,7 @@ fn late_new_view(shows: bool) {
         net.say(Machine(1), LAGGARD, new_view(net, vec![zero, one, two]));
     }
     net.run(MILLI);
-    net.rule(|_| Fate::Pass);
+    net.rule(|_| Routing::Pass);
     net.run(SECOND);
     assert!(!net.hosts[3].replica.is_diverged(), "a correct replica has stopped");
     net.call(mount, mkdir(ROOT, "b")).unwrap();
@@ -101,9 +101,9 @@ fn late_prepares(prepares: bool) {
     let liar = Liar::take_over(net, 1);
     // Replica 2 hears nothing more of view 0, and replica 0 only the proposal that it makes.
     net.rule(|packet| match &packet.message {
-        Message::PrePrepare(_) if packet.to == Machine(2) => Fate::Lose,
-        Message::Prepare(_) | Message::Commit(_) if packet.to != LAGGARD => Fate::Lose,
-        _ => Fate::Pass,
+        Message::PrePrepare(_) if packet.to == Machine(2) => Routing::Lose,
+        Message::Prepare(_) | Message::Commit(_) if packet.to != LAGGARD => Routing::Lose,
+        _ => Routing::Pass,
     });
     let made = net.submit(mount, mkdir(ROOT, "a"));
     net.run(30 * MILLI);
@@ -119,11 +119,11 @@ fn late_prepares(prepares: bool) {
 
     // View 1 begins on replicas 2 and 3. The vote of replica 2 is on its way for long.
     net.rule(|packet| match &packet.message {
-        Message::Decided(_) => Fate::Pass,
-        Message::NewView(begun) if begun.view == View(1) => Fate::Lose,
-        Message::Checkpoint(_) => Fate::Hold,
-        _ if packet.to == LAGGARD => Fate::Hold,
-        _ => Fate::Pass,
+        Message::Decided(_) => Routing::Pass,
+        Message::NewView(begun) if begun.view == View(1) => Routing::Lose,
+        Message::Checkpoint(_) => Routing::Hold,
+        _ if packet.to == LAGGARD => Routing::Hold,
+        _ => Routing::Pass,
     });
     let (zero, two) = (change_of(net, 0, 1), change_of(net, 2, 1));
     let begun = new_view(net, vec![zero.clone(), lie(net, &zero, 1, None), two]);
@@ -152,7 +152,7 @@ fn late_prepares(prepares: bool) {
     }
     net.restart(3, key(3));
     let decided = [0, 2, 3].map(|at| net.hosts[at].replica.decided(seq));
-    net.rule(|_| Fate::Pass);
+    net.rule(|_| Routing::Pass);
     net.run(5 * SECOND);
     let stopped = net.hosts[3].replica.is_diverged();
     assert_eq!((decided, stopped, &net.accused[..]), ([Some(first.digest); 3], false, &[][..]));
@@ -177,16 +177,16 @@ fn read_in_former_view(restarts: bool) {
     let (mount, reader) = (net.mount(1), net.mount(2));
     net.run(SECOND);
     net.rule(|packet| match packet.message {
-        Message::Prepare(_) | Message::Decided(_) if packet.to == Machine(0) => Fate::Lose,
-        _ => Fate::Pass,
+        Message::Prepare(_) | Message::Decided(_) if packet.to == Machine(0) => Routing::Lose,
+        _ => Routing::Pass,
     });
     net.call(mount, Operation::Null).unwrap();
     let liar = Liar::take_over(net, 1);
     let seq = liar.seq;
     net.rule(|packet| match &packet.message {
-        Message::PrePrepare(_) if packet.to == Machine(2) => Fate::Lose,
-        Message::Prepare(_) | Message::Decided(_) if packet.to != LAGGARD => Fate::Lose,
-        _ => Fate::Pass,
+        Message::PrePrepare(_) if packet.to == Machine(2) => Routing::Lose,
+        Message::Prepare(_) | Message::Decided(_) if packet.to != LAGGARD => Routing::Lose,
+        _ => Routing::Pass,
     });
     let made = net.submit(mount, mkdir(ROOT, "a"));
     net.run(30 * MILLI);
@@ -202,10 +202,10 @@ fn read_in_former_view(restarts: bool) {
     [0, 2].into_iter().for_each(|at| net.step(at, Input::Rotate));
     net.run(30 * MILLI);
     net.rule(|packet| match (packet.from, packet.to, &packet.message) {
-        (_, Machine(0), Message::Decided(_)) => Fate::Hold,
-        (Machine(2), _, Message::Decided(_)) => Fate::Pass,
-        (Machine(_), LAGGARD, _) => Fate::Hold,
-        _ => Fate::Pass,
+        (_, Machine(0), Message::Decided(_)) => Routing::Hold,
+        (Machine(2), _, Message::Decided(_)) => Routing::Pass,
+        (Machine(_), LAGGARD, _) => Routing::Hold,
+        _ => Routing::Pass,
     });
     let (zero, two) = (change_of(net, 0, 1), change_of(net, 2, 1));
     liar.say(net, &[0, 2], &Message::ViewChange(lie(net, &zero, 2, Some(first))));
@@ -234,7 +234,7 @@ fn read_in_former_view(restarts: bool) {
     net.run(MILLI);
     liar.echo(net, 3, reader);
     net.run(MILLI);
-    net.rule(|_| Fate::Pass);
+    net.rule(|_| Routing::Pass);
     assert_eq!(net.wait(found).expect("an answer").map(drop), Ok(()), "mkdir had returned");
 }
 
@@ -254,9 +254,9 @@ fn unstored_state(shows: bool) {
     let net = &mut Net::new(4);
     let mount = net.mount(1);
     net.rule(|packet| match packet.message {
-        _ if packet.to == LAGGARD => Fate::Lose,
-        Message::Checkpoint(_) | Message::Data(_) if packet.from == Machine(1) => Fate::Lose,
-        _ => Fate::Pass,
+        _ if packet.to == LAGGARD => Routing::Lose,
+        Message::Checkpoint(_) | Message::Data(_) if packet.from == Machine(1) => Routing::Lose,
+        _ => Routing::Pass,
     });
     while net.hosts[0].replica.reached() < Seq(128) {
         net.call(mount, Operation::Null).unwrap();
@@ -268,7 +268,7 @@ fn unstored_state(shows: bool) {
         liar.say(net, &[3], &stable);
         net.run(100 * MILLI);
     }
-    net.rule(|_| Fate::Pass);
+    net.rule(|_| Routing::Pass);
     net.run(SECOND);
     net.call(mount, mkdir(ROOT, "a")).unwrap();
 }
@@ -291,8 +291,8 @@ fn left_while_fetching(leaves: bool) {
     net.run(SECOND);
     let mut liar = Liar::take_over(net, 0);
     net.rule(|packet| match packet.message {
-        Message::Data(_) if packet.to == LAGGARD => Fate::Hold,
-        _ => Fate::Pass,
+        Message::Data(_) if packet.to == LAGGARD => Routing::Hold,
+        _ => Routing::Pass,
     });
     let (made, seq) = (net.submit(mount, mkdir(ROOT, "a")), liar.seq);
     liar.order(net, &[1, 2], &[&net.last_request(mount)]);
@@ -311,7 +311,7 @@ fn left_while_fetching(leaves: bool) {
         liar.say(net, &[3], &Message::ViewChange(change.sign(&net.cluster.id, &key(0))));
     }
     net.run(MILLI);
-    net.rule(|_| Fate::Pass);
+    net.rule(|_| Routing::Pass);
     let answered = net.wait(made).is_some();
     let repeats = |of: &&Packet| of.from == Mount(mount) && of.to == LAGGARD;
     let repeats = net.sent.iter().filter(repeats).count();

@@ -23,9 +23,9 @@ fn copies(net: &Net) -> usize {
 /// Votes wait so long for their disks.
 fn slow_disks(net: &mut Net, nanos: u64) {
     net.rule(move |packet| match packet.message {
-        Message::Prepare(_) | Message::Commit(_) | Message::Reply(_) => Fate::Delay(nanos),
-        Message::ViewChange(_) | Message::NewView(_) | Message::Decided(_) => Fate::Delay(nanos),
-        _ => Fate::Pass,
+        Message::Prepare(_) | Message::Commit(_) | Message::Reply(_) => Routing::Delay(nanos),
+        Message::ViewChange(_) | Message::NewView(_) | Message::Decided(_) => Routing::Delay(nanos),
+        _ => Routing::Pass,
     });
 }
 
@@ -40,8 +40,8 @@ fn a_pipeline_is_full_although_its_last_batch_is_on_its_way() {
     let writer = net.mount(1);
     net.run(2 * SECOND);
     net.rule(|packet| match (packet.from, packet.to) {
-        (Machine(_), Machine(_)) => Fate::Delay(5 * MILLI),
-        _ => Fate::Pass,
+        (Machine(_), Machine(_)) => Routing::Delay(5 * MILLI),
+        _ => Routing::Pass,
     });
     let mut tickets = [None; 64];
     for _ in 0..600 {
@@ -79,9 +79,9 @@ fn large_requests_that_are_queued_on_the_way_to_a_backup_are_not_fetched() {
     let (net, queued) = (&mut Net::new(4), Cell::new(0));
     net.rule(move |packet| match (packet.from, packet.to, &packet.message) {
         (Mount(_), Machine(3), Message::Request(request)) if request.bytes() > 1 << 20 => {
-            Fate::Delay(queued.replace(queued.get() + 50 * MILLI))
+            Routing::Delay(queued.replace(queued.get() + 50 * MILLI))
         }
-        _ => Fate::Pass,
+        _ => Routing::Pass,
     });
     large_writes(net, 1);
 }
@@ -112,9 +112,9 @@ fn a_thin_uplink_changes_no_view() {
     let net = &mut Net::new(4);
     let mount = net.mount(1);
     net.rule(|packet| match (packet.from, packet.to) {
-        (Mount(_), Machine(0)) => Fate::Delay(1500 * MILLI),
-        (Mount(_), _) => Fate::Delay(SECOND),
-        _ => Fate::Pass,
+        (Mount(_), Machine(0)) => Routing::Delay(1500 * MILLI),
+        (Mount(_), _) => Routing::Delay(SECOND),
+        _ => Routing::Pass,
     });
     (0..100).for_each(|_| drop(net.call(mount, write(32 << 10))));
     assert_eq!(suspicions(net), 0, "{}", net.summary());

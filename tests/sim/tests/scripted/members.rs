@@ -20,10 +20,10 @@ fn end_of_epoch(n: u32, new: Option<u32>, shows: bool) {
     let (net, last) = (&mut Net::new(n), n as usize - 1);
     let admin = net.mount(1);
     net.rule(move |packet| match (packet.from, &packet.message) {
-        (Machine(2), Message::Checkpoint(claim)) if claim.seq == END => Fate::Lose,
-        (Machine(2), Message::ViewChange(_) | Message::Members(_)) => Fate::Lose,
-        (from, Message::Checkpoint(_)) if from == Machine(last) => Fate::Delay(5 * MILLI),
-        _ => Fate::Pass,
+        (Machine(2), Message::Checkpoint(claim)) if claim.seq == END => Routing::Lose,
+        (Machine(2), Message::ViewChange(_) | Message::Members(_)) => Routing::Lose,
+        (from, Message::Checkpoint(_)) if from == Machine(last) => Routing::Delay(5 * MILLI),
+        _ => Routing::Pass,
     });
     net.call(admin, set(n - 1, n - 1, new)).unwrap();
     assert!(net.until(10 * SECOND, |net| net.hosts[2].replica.members().generation == 1));
@@ -35,7 +35,7 @@ fn end_of_epoch(n: u32, new: Option<u32>, shows: bool) {
     for to in (0..last).filter(|_| shows) {
         net.say(Machine(2), Machine(to), proof.clone().expect("it tells its clients"));
     }
-    net.rule(|_| Fate::Pass);
+    net.rule(|_| Routing::Pass);
     net.run(2 * SECOND);
     assert!(net.hosts[last].replica.is_replaced());
     new.into_iter().for_each(|new| net.restart(last, key(new)));
@@ -66,10 +66,10 @@ fn a_restart_keeps_the_certificate_with_which_the_epoch_began() {
     let net = &mut Net::new(4);
     let admin = net.mount(1);
     net.rule(|packet| match &packet.message {
-        Message::Checkpoint(claim) if claim.seq == END && packet.to != Machine(2) => Fate::Lose,
-        Message::ViewChange(_) | Message::Members(_) | Message::Data(_) => Fate::Lose,
-        _ if packet.to == Machine(1) => Fate::Lose,
-        _ => Fate::Pass,
+        Message::Checkpoint(claim) if claim.seq == END && packet.to != Machine(2) => Routing::Lose,
+        Message::ViewChange(_) | Message::Members(_) | Message::Data(_) => Routing::Lose,
+        _ if packet.to == Machine(1) => Routing::Lose,
+        _ => Routing::Pass,
     });
     net.call(admin, set(3, 3, Some(13))).unwrap();
     assert!(net.until(10 * SECOND, |net| net.hosts[2].replica.members().generation == 1));
@@ -94,18 +94,18 @@ fn last_signer(links_fail: bool) {
     let admin = net.mount(1);
     net.hosts[2].runs = false;
     net.rule(move |packet| match (packet.to, &packet.message) {
-        (Machine(3), Message::Commit(_)) => Fate::Delay(MILLI),
+        (Machine(3), Message::Commit(_)) => Routing::Delay(MILLI),
         (_, Message::Checkpoint(claim)) if links_fail && claim.seq == END => {
-            if packet.from == Machine(3) { Fate::Lose } else { Fate::Pass }
+            if packet.from == Machine(3) { Routing::Lose } else { Routing::Pass }
         }
-        _ => Fate::Pass,
+        _ => Routing::Pass,
     });
     net.call(admin, set(3, 3, Some(13))).unwrap();
     assert!(net.until(10 * SECOND, |net| net.hosts[3].replica.is_replaced()));
     let is_lost = move |packet: &Packet| links_fail && packet.from == Machine(3);
-    net.rule(move |packet| if is_lost(packet) { Fate::Lose } else { Fate::Pass });
+    net.rule(move |packet| if is_lost(packet) { Routing::Lose } else { Routing::Pass });
     net.run(2 * SECOND);
-    net.rule(|_| Fate::Pass);
+    net.rule(|_| Routing::Pass);
     net.restart(3, key(13));
     net.call(admin, mkdir(ROOT, "a")).unwrap();
 }
@@ -187,9 +187,9 @@ fn a_correct_primary_ends_an_epoch_over_slow_links() {
         let net = &mut Net::new(4);
         let admin = net.mount(1);
         net.rule(move |packet| match (packet.from, packet.to) {
-            (Mount(_), _) | (_, Mount(_)) => Fate::Pass,
-            (Machine(0), _) | (_, Machine(0)) => Fate::Delay(far * MILLI),
-            _ => Fate::Delay(near * MILLI),
+            (Mount(_), _) | (_, Mount(_)) => Routing::Pass,
+            (Machine(0), _) | (_, Machine(0)) => Routing::Delay(far * MILLI),
+            _ => Routing::Delay(near * MILLI),
         });
         net.call(admin, set(3, 3, Some(13))).unwrap();
         assert!(net.until(120 * SECOND, |net| net.hosts[1].replica.executed() == END));
@@ -206,8 +206,8 @@ fn an_intruder_cannot_stop_a_round_before_its_own_turn() {
     net.hosts[3].runs = false;
     let new = net.start(3, key(13), Vec::new());
     net.rule(move |packet| match (packet.from, &packet.message) {
-        (Machine(2), Message::Status(_)) if packet.to == Machine(new) => Fate::Lose,
-        _ => Fate::Pass,
+        (Machine(2), Message::Status(_)) if packet.to == Machine(new) => Routing::Lose,
+        _ => Routing::Pass,
     });
     net.call(admin, set(3, 3, Some(13))).unwrap();
     for _ in 0..120 {
@@ -225,13 +225,13 @@ fn cached_read(replaced: bool) {
     let (writer, reader) = (net.mount(1), net.mount_with(2, key(102), true));
     let new = net.start(3, key(13), recovered());
     net.rule(move |packet| match (packet.from, packet.to) {
-        (from, Machine(1)) if from == Mount(reader) => Fate::Lose,
-        _ => Fate::Pass,
+        (from, Machine(1)) if from == Mount(reader) => Routing::Lose,
+        _ => Routing::Pass,
     });
     net.run(3 * SECOND);
     assert_eq!(net.call(reader, lookup(ROOT, "a")), Err(Errno::ENOENT));
     let is_cut = move |packet: &Packet| [packet.from, packet.to].contains(&Mount(reader));
-    net.rule(move |packet| if is_cut(packet) { Fate::Hold } else { Fate::Pass });
+    net.rule(move |packet| if is_cut(packet) { Routing::Hold } else { Routing::Pass });
     if replaced {
         net.call(writer, set(3, 3, Some(13))).unwrap();
         while !net.hosts[new].replica.is_voting() {
@@ -250,7 +250,7 @@ fn cached_read(replaced: bool) {
     net.say(Mount(reader), Machine(2), Message::Dropped(session, u64::MAX));
     net.wait(made).expect("an answer").unwrap();
     let found = net.submit(reader, lookup(ROOT, "a"));
-    net.rule(|_| Fate::Pass);
+    net.rule(|_| Routing::Pass);
     assert_eq!(net.wait(found).expect("an answer").map(drop), Ok(()), "mkdir had returned");
 }
 
@@ -273,8 +273,8 @@ fn those_who_wait_at_the_end_of_an_epoch_vouch_for_nothing() {
         let (admin, reader) = (net.mount(1), net.mount_with(2, key(102), caches));
         assert_eq!(net.call(reader, lookup(ROOT, "a")), Err(Errno::ENOENT));
         net.rule(|packet| match &packet.message {
-            Message::Checkpoint(claim) if claim.seq == END => Fate::Lose,
-            _ => Fate::Pass,
+            Message::Checkpoint(claim) if claim.seq == END => Routing::Lose,
+            _ => Routing::Pass,
         });
         net.call(admin, set(3, 3, Some(13))).unwrap();
         assert!(
@@ -284,7 +284,7 @@ fn those_who_wait_at_the_end_of_an_epoch_vouch_for_nothing() {
         let ticket = net.submit(reader, lookup(ROOT, "a"));
         net.run(SECOND);
         assert_eq!(net.outcomes.get(&ticket), None, "{caches}");
-        net.rule(|_| Fate::Pass);
+        net.rule(|_| Routing::Pass);
         assert_eq!(net.wait(ticket), Some(Err(Errno::ENOENT)), "{}", net.summary());
     }
 }

@@ -13,9 +13,9 @@ fn a_faulty_replica_does_not_displace_the_nudges_of_the_others() {
     let (holder, other) = (net.mount(1), net.mount(2));
     let (top, _) = net.work_alone(holder);
     net.rule(|packet| match (packet.from, &packet.message) {
-        (Machine(3), Message::Nudge(..)) => Fate::Lose,
-        (Machine(at), Message::Nudge(..)) => Fate::Delay((at as u64 + 1) * 20 * MILLI),
-        _ => Fate::Pass,
+        (Machine(3), Message::Nudge(..)) => Routing::Lose,
+        (Machine(at), Message::Nudge(..)) => Routing::Delay((at as u64 + 1) * 20 * MILLI),
+        _ => Routing::Pass,
     });
     assert_eq!(net.call(other, mkdir(top, "other")), Err(Errno::EBUSY));
     let session = net.users[holder].host.client.session().unwrap();

@@ -84,8 +84,8 @@ fn the_balance_of_an_idle_mount_is_forgotten() {
     let net = &mut cluster();
     let mount = net.default_mount(1);
     net.rule(|it| match it.message {
-        Message::PrePrepare(_) => Fate::Delay(300 * MILLI),
-        _ => Fate::Pass,
+        Message::PrePrepare(_) => Routing::Delay(300 * MILLI),
+        _ => Routing::Pass,
     });
     for _ in 0..6 {
         net.call(mount, Operation::Null).unwrap();

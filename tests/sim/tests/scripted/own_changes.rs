@@ -33,7 +33,7 @@ fn stat_across_rename(out: bool) {
         }
         _ => false,
     };
-    net.rule(move |packet| if is_late(packet, &[0, 1, 3]) { Fate::Hold } else { Fate::Pass });
+    net.rule(move |packet| if is_late(packet, &[0, 1, 3]) { Routing::Hold } else { Routing::Pass });
     let stat = Operation::Getattr { ino: file.ino };
     let first = net.begin_plain(reader, stat.clone());
     let (name, new_name, mode) = ("sub".into(), "moved".into(), RenameMode::NoReplace);
@@ -41,16 +41,16 @@ fn stat_across_rename(out: bool) {
     let rename = Operation::Rename { parent: top, name, new_parent, new_name, mode, keep: false };
     net.plain(reader, rename).unwrap();
     net.run(30 * MILLI);
-    net.rule(move |packet| if is_late(packet, &[0]) { Fate::Hold } else { Fate::Pass });
+    net.rule(move |packet| if is_late(packet, &[0]) { Routing::Hold } else { Routing::Pass });
     net.wait(first).expect("an answer").unwrap();
 
     net.rule(move |packet| match packet.message {
         Message::Recall(..) if (packet.from, packet.to) == (Machine(1), Mount(reader)) => {
-            Fate::Lose
+            Routing::Lose
         }
-        _ if packet.is_between_machines() && packet.concerns(3) => Fate::Hold,
-        _ if is_late(packet, &[0]) => Fate::Hold,
-        _ => Fate::Pass,
+        _ if packet.is_between_machines() && packet.concerns(3) => Routing::Hold,
+        _ if is_late(packet, &[0]) => Routing::Hold,
+        _ => Routing::Pass,
     });
     (0..4).for_each(|_| net.append(other, "x"));
     // Has the program of the faulty replica act the lie.

@@ -32,7 +32,7 @@ fn last_page(tree: &Tree) -> Digest {
 fn from_level_3_on_a_start_knows_the_memory_without_the_pages() {
     for level in [2, 3] {
         let net = with_many_pages(level);
-        let Host { replica, blocks, .. } = &net.hosts[1];
+        let Server { replica, blocks, .. } = &net.hosts[1];
         let (root, _) = replica.stable_certificate().unwrap();
         let open = || Some(Loaded::open(root, &(blocks.clone() as _)).ok()?.service.memory());
         assert_eq!(open(), Some(net.hosts[0].replica.tree().memory()));

@@ -183,10 +183,10 @@ fn transfers(faulty: usize, victim: usize, withholds: fn(&Message) -> bool) -> u
     let mount = net.mount_with(1, key(101), true);
     let (faulty, far) = (Machine(faulty), Machine(victim));
     net.rule(move |packet| match packet.to {
-        Mount(_) if packet.from == faulty => Fate::Lose,
-        to if (packet.from, to) == (faulty, far) && withholds(&packet.message) => Fate::Lose,
-        to if to == far || packet.from == far => Fate::Delay(MILLI),
-        _ => Fate::Pass,
+        Mount(_) if packet.from == faulty => Routing::Lose,
+        to if (packet.from, to) == (faulty, far) && withholds(&packet.message) => Routing::Lose,
+        to if to == far || packet.from == far => Routing::Delay(MILLI),
+        _ => Routing::Pass,
     });
     (0..1300).for_each(|_| drop(net.call(mount, Operation::Null).unwrap()));
     net.hosts[victim].transfers

@@ -49,9 +49,9 @@ fn objects_that_a_faulty_replica_adds_count_for_the_size_of_a_cache() {
     let mount = net.mount_with(1, key(101), true);
     for name in 0..100 {
         net.rule(move |packet| match packet.message {
-            Message::Reply(_) if packet.from == Machine(3) => Fate::Lose,
-            Message::Reply(_) => Fate::Delay(10 * MILLI),
-            _ => Fate::Pass,
+            Message::Reply(_) if packet.from == Machine(3) => Routing::Lose,
+            Message::Reply(_) => Routing::Delay(10 * MILLI),
+            _ => Routing::Pass,
         });
         let ticket = net.submit(mount, mkdir(ROOT, &name.to_string()));
         net.run(5 * MILLI);

@@ -20,8 +20,8 @@ fn read_of_a_log(late: bool) {
     assert_eq!(net.call(reader, lookup(top, "new")), Err(Errno::EBUSY));
     let mut liar = Liar::take_over(net, 0);
     net.rule(|packet| match (packet.from, packet.to) {
-        (Machine(2), Machine(_)) | (Machine(3), Mount(_)) => Fate::Hold,
-        _ => Fate::Pass,
+        (Machine(2), Machine(_)) | (Machine(3), Mount(_)) => Routing::Hold,
+        _ => Routing::Pass,
     });
     net.submit(admin, Operation::RevokeClient { client: ClientId(2) });
     net.submit(holder, log);
@@ -31,7 +31,7 @@ fn read_of_a_log(late: bool) {
     liar.echo(net, 1, reader);
     liar.leave(net, &[1, 2, 3], 1, &[]);
     net.run(2 * MILLI);
-    net.rule(|_| Fate::Pass);
+    net.rule(|_| Routing::Pass);
     let first = net.wait(first).expect("an answer").map(drop);
     net.run(2 * PATIENCE);
     let second = net.call(reader, lookup(top, "new")).map(drop);

@@ -19,8 +19,8 @@ fn a_slow_client_with_many_promises_makes_others_wait_for_only_a_part_of_the_tim
         assert_eq!(net.call(slow, lookup(*directory, "a")), Err(Errno::ENOENT));
     }
     net.rule(move |packet| match packet.message {
-        Message::Dropped(..) if packet.from == Mount(slow) => Fate::Delay(400 * MILLI),
-        _ => Fate::Pass,
+        Message::Dropped(..) if packet.from == Mount(slow) => Routing::Delay(400 * MILLI),
+        _ => Routing::Pass,
     });
     let began = net.nanos;
     directories.iter().for_each(|directory| drop(net.call(writer, mkdir(*directory, "a"))));

@@ -42,7 +42,9 @@ fn replayed(mebibytes: u64) {
     let signed = |body| Request::new(ClientId(1), body, ReplicaId(0)).sign(&id, &key(101));
     let close = Message::Request(signed(Body::Close(session, SlotIndex(0), 1)));
     (0..4).for_each(|at| net.say(Mount(earlier), Machine(at), close.clone()));
-    net.rule(move |packet| if packet.from == Mount(earlier) { Fate::Lose } else { Fate::Pass });
+    net.rule(
+        move |packet| if packet.from == Mount(earlier) { Routing::Lose } else { Routing::Pass },
+    );
     let mut liar = Liar::take_over(net, 0);
     assert_eq!(net.hosts[1].replica.client_of(session), None);
     let data = Bytes::from(vec![0; MIB - REQUEST_HEADER_BYTES_MAX]);
@@ -78,8 +80,8 @@ fn crowded(clients: u32) {
         })
         .collect();
     net.rule(move |packet| match packet.from {
-        Mount(from) if from != mount => Fate::Lose,
-        _ => Fate::Pass,
+        Mount(from) if from != mount => Routing::Lose,
+        _ => Routing::Pass,
     });
     Liar::take_over(net, 0);
     for (id, from) in faulty {
@@ -112,7 +114,7 @@ fn a_request_that_an_undecided_batch_refuses_is_answered() {
     let net = &mut Net::new(4);
     let mount = net.mount(1);
     let session = net.users[mount].host.client.session().unwrap();
-    net.rule(move |packet| if packet.from == Mount(mount) { Fate::Hold } else { Fate::Pass });
+    net.rule(move |packet| if packet.from == Mount(mount) { Routing::Hold } else { Routing::Pass });
     let mut liar = Liar::take_over(net, 0);
     loop {
         net.run(SECOND);
@@ -129,7 +131,7 @@ fn a_request_that_an_undecided_batch_refuses_is_answered() {
         liar.propose(net, &[backup], &[], true);
         net.run(MILLI);
     }
-    net.rule(|_| Fate::Pass);
+    net.rule(|_| Routing::Pass);
     net.run(30 * SECOND);
     assert_ne!(net.users[mount].host.client.session(), Some(session), "no answer{}", net.summary());
     net.call(mount, mkdir(ROOT, "a")).unwrap();

@@ -80,7 +80,7 @@ fn a_replier_that_trickles_holds_up_no_first_read() {
 fn a_primary_that_orders_a_read_late_does_not_make_the_link_look_slow() {
     let (mut net, ino) = with_file();
     give_turn_to(&mut net, ino, 1);
-    net.rule(|it| if it.from == Machine(0) { Fate::Delay(350 * MILLI) } else { Fate::Pass });
+    net.rule(|it| if it.from == Machine(0) { Routing::Delay(350 * MILLI) } else { Routing::Pass });
     let (now, operation) = (net.now(), encode(read(ino, 20 << 10)));
     let (ticket, how, deadline) = (999_999, How::Ordered, now.mono.after(60 * SECOND));
     net.users[0].host.handle(now, ClientInput::Submit { ticket, operation, how, deadline });
@@ -131,8 +131,8 @@ fn a_read_is_not_ordered_if_that_would_be_no_faster() {
     let (mut net, ino) = with_file();
     net.hosts[1].runs = false;
     net.rule(|it| match (it.from, it.to) {
-        (Machine(3), Mount(_)) => Fate::Delay(1100 * MILLI),
-        _ => Fate::Pass,
+        (Machine(3), Mount(_)) => Routing::Delay(1100 * MILLI),
+        _ => Routing::Pass,
     });
     (0..20).for_each(|_| drop(net.call(0, read(ino, 10)).unwrap()));
     let began = net.nanos;

@@ -73,7 +73,11 @@ fn copies_do_not_fill_a_slow_link() {
 fn a_slow_source_does_not_set_the_pace() {
     let mut net = with_laggard();
     net.rule(|it| {
-        if is_block(it) && it.from == Machine(0) { Fate::Delay(95 * MILLI) } else { Fate::Pass }
+        if is_block(it) && it.from == Machine(0) {
+            Routing::Delay(95 * MILLI)
+        } else {
+            Routing::Pass
+        }
     });
     assert!(net.until(60 * SECOND, |net| net.hosts[3].transfers > 0));
     let slow = net.sent.iter().filter(|it| is_block(it) && it.from == Machine(0)).count();
@@ -90,7 +94,7 @@ fn a_transfer_shows_its_certificate_although_blocks_arrive() {
     for k in 0..300 {
         net.call(mount, mkdir(ROOT, &format!("{k:0200}"))).unwrap();
     }
-    net.rule(|packet| if is_block(packet) { Fate::Delay(60 * MILLI) } else { Fate::Pass });
+    net.rule(|packet| if is_block(packet) { Routing::Delay(60 * MILLI) } else { Routing::Pass });
     assert!(net.until(5 * SECOND, |net| net.hosts[3].replica.is_transferring()));
     net.sent.clear();
     assert!(net.until(SECOND, |net| !net.hosts[3].replica.is_transferring()));

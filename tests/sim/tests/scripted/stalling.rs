@@ -196,7 +196,9 @@ fn flood(waiting: usize) {
     let show = |request| Message::Data(Data::Request(request));
     net.say(FAULTY, Machine(0), show(net.request_of(1, Body::Open(1, 1))));
     net.run(SECOND);
-    net.rule(|it| if it.is_between_machines() { Fate::Delay(20 * MILLI) } else { Fate::Pass });
+    net.rule(
+        |it| if it.is_between_machines() { Routing::Delay(20 * MILLI) } else { Routing::Pass },
+    );
     let (mut numbers, mut longest) = (2.., 0);
     let mut call = (net.nanos, net.submit(mount, Operation::Null));
     for millis in 0..1000 {

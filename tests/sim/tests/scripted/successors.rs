@@ -26,8 +26,8 @@ fn a_replica_with_its_next_key_agrees_that_the_former_one_was_right() {
     let net = &mut Net::at_level(4, 2);
     let admin = net.mount(1);
     net.rule(|packet| match packet.message {
-        Message::Checkpoint(_) => Fate::Lose,
-        _ => Fate::Pass,
+        Message::Checkpoint(_) => Routing::Lose,
+        _ => Routing::Pass,
     });
     assert_eq!(net.call(admin, set(3, 3, Some(13))), Ok(Response::Done));
     net.run(SECOND);
@@ -46,7 +46,7 @@ fn a_replica_with_its_next_key_agrees_that_the_former_one_was_right() {
     assert_eq!(answer(net), None, "it cannot know which leases its former key still gives");
     let state = |id: usize| net.hosts[id].replica.tree().digest_from_scratch();
     assert_eq!((state(3), net.hosts[3].transfers), (state(0), 0));
-    net.rule(|_| Fate::Pass);
+    net.rule(|_| Routing::Pass);
     assert!(net.until(10 * SECOND, |net| net.hosts[3].replica.is_voting()));
     net.say(Mount(admin), Machine(3), Message::Request(request));
     net.run(3 * SECOND);
@@ -128,8 +128,8 @@ fn a_successor_is_silent_although_its_cluster_file_names_it_early() {
     let net = &mut Net::new(4);
     let admin = net.mount(1);
     net.rule(|packet| match packet.message {
-        Message::Checkpoint(_) => Fate::Lose,
-        _ => Fate::Pass,
+        Message::Checkpoint(_) => Routing::Lose,
+        _ => Routing::Pass,
     });
     net.call(admin, set(3, 3, Some(13))).unwrap();
     let Ok(Response::Replicas { members, .. }) = net.call(admin, Operation::ListReplicas) else {
@@ -139,7 +139,7 @@ fn a_successor_is_silent_although_its_cluster_file_names_it_early() {
     let new = net.start(3, key(13), Vec::new());
     net.run(2 * LEASE_NANOS);
     assert!(net.hosts[new].replica.are_promises_over(), "it could be stopped");
-    net.rule(|_| Fate::Pass);
+    net.rule(|_| Routing::Pass);
     assert!(net.until(10 * SECOND, |net| net.hosts[new].replica.is_voting()));
     assert!(net.hosts[new].replica.is_silent(net.now().mono));
     net.run(LEASE_NANOS);

@@ -41,8 +41,8 @@ fn ask(net: &mut Net, client: u32, at: usize) {
 
 fn partition(net: &mut Net, sides: Sides) {
     net.rule(move |packet| match (packet.from, packet.to) {
-        (Machine(from), Machine(to)) if sides.connected(from, to) => Fate::Delay(DELAY_NANOS),
-        _ => Fate::Lose,
+        (Machine(from), Machine(to)) if sides.connected(from, to) => Routing::Delay(DELAY_NANOS),
+        _ => Routing::Lose,
     });
 }
 
@@ -77,7 +77,7 @@ fn run(twins: u32, rounds: &[Sides]) {
             assert_eq!(first, digest, "I1: machine {at} decided otherwise for {seq:?}");
         }
     }
-    let end = |Host { replica, .. }: &Host| {
+    let end = |Server { replica, .. }: &Server| {
         (replica.executed(), replica.digest_from_scratch(), replica.status().waiting)
     };
     let ends: Vec<_> = net.hosts[correct].iter().map(end).collect();

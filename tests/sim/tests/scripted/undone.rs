@@ -31,7 +31,7 @@ fn lease_of_a_reused_session(asks: bool, closes: bool) {
     net.run(SECOND);
     let mut liar = Liar::take_over(net, 0);
     let is_cut = |it: &Packet| it.is_between_machines() && it.concerns(3) && it.concerns(2);
-    net.rule(move |it| if is_cut(it) { Fate::Hold } else { Fate::Pass });
+    net.rule(move |it| if is_cut(it) { Routing::Hold } else { Routing::Pass });
     let reader = net.mount_with(2, key(102), true);
     let (open, first) = (net.last_request(reader), liar.seq);
     liar.propose(net, &[3], &[&open], true);
@@ -57,7 +57,7 @@ fn lease_of_a_reused_session(asks: bool, closes: bool) {
             || (it.from, it.to) == (Machine(3), Mount(reader))
             || it.from == Mount(reader + 1) && it.to != Machine(3)
     };
-    net.rule(move |it| if is_late(it) { Fate::Hold } else { Fate::Pass });
+    net.rule(move |it| if is_late(it) { Routing::Hold } else { Routing::Pass });
     confirm(net, &liar, first, &empty);
     let rogue = net.mount(3);
     let other = net.last_request(rogue);
@@ -81,7 +81,7 @@ fn lease_of_a_reused_session(asks: bool, closes: bool) {
 
     net.rule(move |it| {
         let is_apart = it.is_between_machines() && it.concerns(2);
-        if is_late(it) || is_apart { Fate::Hold } else { Fate::Pass }
+        if is_late(it) || is_apart { Routing::Hold } else { Routing::Pass }
     });
     make_and_find(net, &mut liar, writer, reader);
 }

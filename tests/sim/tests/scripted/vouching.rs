@@ -34,7 +34,7 @@ fn read_after_undo(undoes: bool, another: bool) {
     let (writer, reader) = (net.mount(1), net.mount(2));
     net.run(SECOND);
     let before = net.hosts[0].replica.reached().next();
-    net.rule(move |packet| if helps_with(packet, before) { Fate::Hold } else { Fate::Pass });
+    net.rule(move |packet| if helps_with(packet, before) { Routing::Hold } else { Routing::Pass });
     net.call(writer, Operation::Null).unwrap();
     net.run(50 * MILLI);
 
@@ -50,7 +50,7 @@ fn read_after_undo(undoes: bool, another: bool) {
                 _ => false,
             }
     };
-    net.rule(move |packet| if is_late(packet) { Fate::Hold } else { Fate::Pass });
+    net.rule(move |packet| if is_late(packet) { Routing::Hold } else { Routing::Pass });
     let made = net.submit(writer, mkdir(ROOT, "a"));
     net.run(MILLI);
     let batch = net.last(|packet| match &packet.message {
@@ -70,7 +70,7 @@ fn read_after_undo(undoes: bool, another: bool) {
     let is_late = move |packet: &Packet| {
         is_late(packet) || packet.is_between_machines() && packet.to == Machine(3)
     };
-    net.rule(move |packet| if is_late(packet) { Fate::Hold } else { Fate::Pass });
+    net.rule(move |packet| if is_late(packet) { Routing::Hold } else { Routing::Pass });
     if another {
         liar.propose(net, &[3], &[], true);
     }
@@ -171,9 +171,9 @@ fn cache_after_restart(restarts: bool) {
         net.restart(0, key(0));
     }
     net.rule(|packet| match (packet.from, packet.to, &packet.message) {
-        (FAULTY, Machine(_), _) | (FAULTY, _, Message::Recall(..)) => Fate::Lose,
-        (Machine(3), Machine(_), _) => Fate::Hold,
-        _ => Fate::Pass,
+        (FAULTY, Machine(_), _) | (FAULTY, _, Message::Recall(..)) => Routing::Lose,
+        (Machine(3), Machine(_), _) => Routing::Hold,
+        _ => Routing::Pass,
     });
     lead_to(net, 0, seq);
     assert_removed(net, maker);
@@ -200,9 +200,9 @@ fn cache_after_replacement(led: bool) {
     net.hosts[3].runs = false;
     let new = net.start(3, key(13), Vec::new());
     net.rule(|packet| match (packet.from, packet.to, &packet.message) {
-        (FAULTY, Machine(_), _) | (FAULTY, _, Message::Recall(..)) => Fate::Lose,
-        (Machine(0), Machine(_), _) => Fate::Hold,
-        _ => Fate::Pass,
+        (FAULTY, Machine(_), _) | (FAULTY, _, Message::Recall(..)) => Routing::Lose,
+        (Machine(0), Machine(_), _) => Routing::Hold,
+        _ => Routing::Pass,
     });
     let proof = Message::Members(net.hosts[1].replica.successions());
     [2, new].into_iter().for_each(|to| net.say(FAULTY, Machine(to), proof.clone()));
@@ -255,7 +255,7 @@ fn cache_after_sweep(files: usize) {
     net.run(2 * MILLI);
 
     let is_late = move |of: &Packet| of.to == Mount(reader) && matches!(of.from, Machine(0 | 1));
-    net.rule(move |packet| if is_late(packet) { Fate::Hold } else { Fate::Pass });
+    net.rule(move |packet| if is_late(packet) { Routing::Hold } else { Routing::Pass });
     let rmdir = Operation::Rmdir { parent: ROOT, name: "old".into(), keep: false };
     let removed = net.submit(reader, rmdir);
     net.run(30 * MILLI);
@@ -264,7 +264,7 @@ fn cache_after_sweep(files: usize) {
 
     net.rule(move |packet| {
         let is_cut = packet.is_between_machines() && packet.concerns(2);
-        if is_late(packet) || is_cut { Fate::Hold } else { Fate::Pass }
+        if is_late(packet) || is_cut { Routing::Hold } else { Routing::Pass }
     });
     net.call(writer, mkdir(ROOT, "a")).unwrap();
     let found = net.submit(reader, lookup(ROOT, "a"));

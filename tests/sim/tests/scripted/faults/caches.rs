@@ -126,13 +126,13 @@ fn a_lease_counts_from_when_it_was_asked_for() {
         let old = cached_root(net);
         let is_extension = |packet: &Packet| matches!(packet.message, Message::Renewed(..));
         let is_cut = |packet: &Packet| [packet.from, packet.to].contains(&Mount(CACHE));
-        net.rule(move |packet| if is_extension(packet) { Fate::Hold } else { Fate::Pass });
+        net.rule(move |packet| if is_extension(packet) { Routing::Hold } else { Routing::Pass });
         net.sent.clear();
         assert!(net.until(LEASE_NANOS, |net| net.sent.iter().any(is_extension)));
         net.rule(move |packet| match () {
-            () if is_extension(packet) => Fate::Delay(LEASE_NANOS / 2),
-            () if is_cut(packet) => Fate::Lose,
-            () => Fate::Pass,
+            () if is_extension(packet) => Routing::Delay(LEASE_NANOS / 2),
+            () if is_cut(packet) => Routing::Lose,
+            () => Routing::Pass,
         });
         let change = net.submit(WRITER, mkdir(ROOT, "a"));
         is_dropped_before(net, change, &old)

@@ -38,10 +38,10 @@ fn a_replica_that_leaves_shows_a_proof_whose_state_it_lacks() {
         stops_only_with(Fault::HideProof, n, |net, admin| {
             let (id, last) = (u32::from(n) - 1, usize::from(n) - 1);
             net.rule(move |packet| match (packet.from, &packet.message) {
-                _ if packet.to == Machine(last) => Fate::Lose,
-                (Machine(2), Message::Checkpoint(claim)) if claim.seq == END => Fate::Lose,
-                (Machine(2), Message::ViewChange(_) | Message::Members(_)) => Fate::Lose,
-                _ => Fate::Pass,
+                _ if packet.to == Machine(last) => Routing::Lose,
+                (Machine(2), Message::Checkpoint(claim)) if claim.seq == END => Routing::Lose,
+                (Machine(2), Message::ViewChange(_) | Message::Members(_)) => Routing::Lose,
+                _ => Routing::Pass,
             });
             net.call(admin, set(id, id, new)).unwrap();
             assert!(net.until(10 * SECOND, |net| net.hosts[2].replica.members().generation == 1));
@@ -67,9 +67,9 @@ fn a_signer_that_has_lost_a_fetched_state_gets_to_its_checkpoint_again() {
     stops_only_with(Fault::ForgetSigned, 4, |net, admin| {
         let up_to_256 = |away: Option<usize>| {
             move |packet: &Packet| match &packet.message {
-                _ if Some(packet.to) == away.map(Machine) => Fate::Lose,
-                Message::PrePrepare(proposal) if proposal.seq > Seq(256) => Fate::Lose,
-                _ => Fate::Pass,
+                _ if Some(packet.to) == away.map(Machine) => Routing::Lose,
+                Message::PrePrepare(proposal) if proposal.seq > Seq(256) => Routing::Lose,
+                _ => Routing::Pass,
             }
         };
         net.rule(up_to_256(Some(2)));

@@ -170,9 +170,9 @@ fn slow_link_beside_a_replica_that(pushes: bool) -> u64 {
     net.run(SECOND);
     net.hosts[1].runs = false;
     net.rule(|it| match (&it.message, it.to) {
-        (Message::Request(_) | Message::Offer(..), Machine(3)) => Fate::Delay(20 * SECOND),
-        (Message::Request(_), _) => Fate::Delay(20 * MILLI),
-        _ => Fate::Pass,
+        (Message::Request(_) | Message::Offer(..), Machine(3)) => Routing::Delay(20 * SECOND),
+        (Message::Request(_), _) => Routing::Delay(20 * MILLI),
+        _ => Routing::Pass,
     });
     let (began, ticket) = (net.nanos, net.submit(mount, write(ROOT, 0, MIB)));
     net.run(5 * MILLI);

@@ -65,7 +65,9 @@ fn is_executed_after_eio(nanos: u64) -> bool {
         host.bucket = (20 * MILLI, false);
         host.blocks.chill(blocks[0].digest);
     }
-    net.rule(|it| if it.from == Mount(WRITER) { Fate::Delay(100 * MILLI) } else { Fate::Pass });
+    net.rule(
+        |it| if it.from == Mount(WRITER) { Routing::Delay(100 * MILLI) } else { Routing::Pass },
+    );
     let ticket = net.submit_within(WRITER, append(files[0], 1), 30 * SECOND);
     net.run(30 * SECOND + nanos);
     assert_eq!(net.failures.get(&ticket), Some(&Failure::ContentsUnavailable));
@@ -93,10 +95,10 @@ fn random_run(seed: u64, files: usize) -> [u64; 3] {
         assert_eq!([WRITER, READER].map(|mount| appended(net, mount, ino)), [0, 0]);
         let (links, laggard) = (RefCell::new(dice.fork()), dice.usize(1..12));
         net.rule(move |it| match links.borrow_mut().u64(..400) {
-            _ if it.concerns(laggard) => Fate::Lose,
-            0..10 => Fate::Lose,
-            millis @ 10..100 => Fate::Delay(millis * MILLI),
-            _ => Fate::Pass,
+            _ if it.concerns(laggard) => Routing::Lose,
+            0..10 => Routing::Lose,
+            millis @ 10..100 => Routing::Delay(millis * MILLI),
+            _ => Routing::Pass,
         });
         for host in &mut net.hosts {
             host.bucket = (dice.u64(10..1500) * MILLI, dice.u8(..4) == 0);
@@ -153,7 +155,7 @@ fn random_run(seed: u64, files: usize) -> [u64; 3] {
         assert_eq!([data.len() as u64 / 8, marks.len() as u64], [size; 2], "seed {seed}");
     }
     let stable = net.hosts[0].replica.stable();
-    let agrees = |host: &Host| host.replica.stable() == stable && !host.replica.is_diverged();
+    let agrees = |host: &Server| host.replica.stable() == stable && !host.replica.is_diverged();
     assert!(net.hosts.iter().all(agrees) && net.accused.is_empty(), "{seed}{}", net.summary());
     counts[2] = net.hosts.iter().map(|host| host.transfers).sum();
     counts

@@ -53,10 +53,10 @@ fn stall_and_lose_copies(net: &mut Net, stalls: bool) {
     let allowed = (2 * net.hosts[2].replica.status().view_timeout_ms).min(16_000) * MILLI;
     let (primary, is_faulty) = (primary(net), move |it: &Packet| stalls && it.from == Machine(1));
     net.rule(move |it| match it.message {
-        Message::NewView(_) if is_faulty(it) => Fate::Delay(allowed - 200 * MILLI),
-        Message::PrePrepare(_) | Message::Status(_) if is_faulty(it) => Fate::Lose,
-        Message::Data(Data::Request(_)) if it.to == Machine(primary) => Fate::Lose,
-        _ => Fate::Pass,
+        Message::NewView(_) if is_faulty(it) => Routing::Delay(allowed - 200 * MILLI),
+        Message::PrePrepare(_) | Message::Status(_) if is_faulty(it) => Routing::Lose,
+        Message::Data(Data::Request(_)) if it.to == Machine(primary) => Routing::Lose,
+        _ => Routing::Pass,
     });
 }
 

@@ -67,8 +67,10 @@ fn pools_that_are_full_of_different_requests_do_not_stop_their_client() {
     crash(net, 3);
     let mounts = [(); 6].map(|()| net.mount(2));
     net.rule(|it| match (it.from, it.to) {
-        (Mount(from), Machine(to)) if is_request(it) && from % 3 == to => Fate::Delay(50 * MILLI),
-        _ => Fate::Pass,
+        (Mount(from), Machine(to)) if is_request(it) && from % 3 == to => {
+            Routing::Delay(50 * MILLI)
+        }
+        _ => Routing::Pass,
     });
     let operation = write(ROOT, 0, 1 << 20);
     for mount in mounts {
@@ -104,8 +106,8 @@ fn cold_write(slow: usize, later: u64, down: Option<u32>) -> (Option<u64>, u64) 
     net.hosts[slow].bucket.0 = 30 * SECOND;
     down.into_iter().for_each(|id| crash(&mut net, id));
     net.rule(move |it| match it.to {
-        Machine(to) if to == slow && is_request(it) && later > 0 => Fate::Delay(later),
-        _ => Fate::Pass,
+        Machine(to) if to == slow && is_request(it) && later > 0 => Routing::Delay(later),
+        _ => Routing::Pass,
     });
     let ticket = net.submit(0, write(ino, 1, LARGE));
     (millis(&mut net, ticket, 60), view(&net))
@@ -132,9 +134,9 @@ fn the_first_key_of_a_client_that_was_admitted_again_deposes_no_primary() {
     net.call(mount, Operation::Null).unwrap();
     net.run(SECOND);
     net.rule(move |it| match (it.from, it.to) {
-        (Machine(_), Machine(0)) => Fate::Delay(30 * MILLI),
-        (Mount(from), Machine(0)) if from == mount => Fate::Delay(10 * MILLI),
-        _ => Fate::Pass,
+        (Machine(_), Machine(0)) => Routing::Delay(30 * MILLI),
+        (Mount(from), Machine(0)) if from == mount => Routing::Delay(10 * MILLI),
+        _ => Routing::Pass,
     });
     // So the key does not take the fast path, on which the primary executes first.
     (0..2).for_each(|_| _ = net.submit(0, Operation::Null));
@@ -293,9 +295,9 @@ mod long {
         let mounts = [(); 12].map(|()| net.mount(2));
         net.rule(|it| match (it.from, it.to, &it.message) {
             (Mount(from), Machine(to), Message::Request(_)) if from % 3 != to => {
-                Fate::Delay(50 * MILLI)
+                Routing::Delay(50 * MILLI)
             }
-            _ => Fate::Pass,
+            _ => Routing::Pass,
         });
         let operation = write(ROOT, 0, 1 << 20);
         for mount in mounts {

@@ -186,9 +186,9 @@ fn a_copy_that_is_on_its_way_during_a_view_change_is_taken() {
     net.hosts[3].runs = false;
     (0..3).for_each(|at| net.step(at, Input::Silent(ReplicaId(3))));
     net.rule(|it| match () {
-        () if brings(it, &[2]) => Fate::Lose,
-        () if is_copy(it) => Fate::Delay(500 * MILLI),
-        () => Fate::Pass,
+        () if brings(it, &[2]) => Routing::Lose,
+        () if is_copy(it) => Routing::Delay(500 * MILLI),
+        () => Routing::Pass,
     });
     let (ticket, _) = submit(net, *mount);
     net.run(300 * MILLI);
