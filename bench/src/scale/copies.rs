@@ -80,8 +80,10 @@ pub(super) fn of_contents(options: &Options) -> Result<Vec<Figure>> {
         let written = take_peak()?;
         cluster.recover_within(BEHIND, TIMEOUT, interrupt::check, |_| {})?;
         let (sender, receiver) = (take_peak()?, peak(deployment.pid(BEHIND)?)?);
-        let [.., program] = back_up(&deployment)?;
-        fs::remove_dir_all(cluster.beside(BACKUPS))?;
+        // A replica refuses a place that had its backups and is empty now.
+        let place = cluster.beside(&format!("{BACKUPS}-{case}"));
+        let [.., program] = back_up_to(&deployment, &place)?;
+        fs::remove_dir_all(place)?;
         Ok(vec![[written], [sender], [receiver], [take_peak()?], [program]])
     })
 }
