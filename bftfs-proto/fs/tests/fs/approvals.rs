@@ -165,11 +165,7 @@ fn there_are_always_enough_administrators() {
     let too_many = Operation::SetApprovals { needed: most + 1 };
     assert_eq!(ask(many, 1, &too_many), Err(Errno::ERANGE));
     assert_eq!(ask(many, 1, &Operation::SetApprovals { needed: most }), Ok(Response::Done));
-}
-
-#[test]
-fn below_level_4_the_oldest_request_ends_for_one_too_many() {
-    let most = u32::try_from(REQUESTS_MAX).unwrap();
+    // Below level 4, the oldest request ends for one too many.
     let many = &mut host_at(3, most + 1, most);
     for id in 1..=most + 1 {
         assert_eq!(ask(many, id, &replace(0, u8::try_from(id).unwrap())), requested(1, most));
