@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::Included;
 
 use bftfs_fs::{
-    Call, Credentials, Errno, FileSystem, Ino, Operation, ROOT, RegisteredClient, Response, Rule,
-    Sought, Touch, access, decode_outcome,
+    Call, Credentials, Errno, FileSystem, Ino, Operation, ROOT, Response, Rule, Sought, Touch,
+    access, decode_outcome,
 };
 use bftfs_fs_reference::{Circumstances, Reference};
 use bftfs_proto::caching::{CacheView, Caching as _, Known, KnownResult, Scope};
@@ -18,7 +18,8 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 
 use super::harness::{
-    ADMIN, Host, create, getxattr, lookup, mkdir, readdir, root, setxattr, user, write,
+    ADMIN, Host, create, encode, getxattr, lookup, mkdir, readdir, root, set_rule, setxattr, user,
+    write,
 };
 use super::model::{DAY_NANOS, Step, aim, all_looks, step};
 
@@ -217,7 +218,7 @@ fn an_operation_notes_whatever_its_outcome_depends_on_and_what_it_changes() {
     let ino = host.make(create(dir, "f", 0o644)).ino;
     let mut notes = |operation: Operation| {
         host.tree.objects();
-        host.execute(&Call { credentials: root(), operation }.encode());
+        host.execute(&encode(operation));
         let notes = host.tree.objects();
         (noted(notes.read), noted(notes.changed))
     };
@@ -276,7 +277,7 @@ fn a_part_of_a_listing_with_attributes_does_not_tell_the_one_without() {
     let [with, without] = [true, false].map(|plus| {
         let (ino, touch) = (ROOT, Touch::Never);
         let operation = Operation::Readdir { ino, cookie: 0, bytes_max: 4096, plus, touch };
-        Call { credentials: root(), operation }.encode()
+        encode(operation)
     });
     host.tree.objects();
     let result = host.execute(&with);
@@ -292,17 +293,16 @@ fn a_path_stays_known_while_its_file_and_its_directory_change() {
     let mut host = Host::new();
     let dir = host.make(mkdir(ROOT, "d", 0o755)).ino;
     let ino = host.make(create(dir, "f", 0o644)).ino;
-    let call = |operation| Call { credentials: root(), operation }.encode();
     let mut run = |operation: Operation| {
         host.tree.objects();
-        let result = host.execute(&call(operation.clone()));
+        let result = host.execute(&encode(operation.clone()));
         let Objects { read, changed } = host.tree.objects();
         let seen: Vec<Object> = read.into_iter().chain(changed).map(Object).collect();
-        host.service.known(&call(operation), &result, &seen)
+        host.service.known(&encode(operation), &result, &seen)
     };
-    let getattr = call(Operation::Getattr { ino });
+    let getattr = encode(Operation::Getattr { ino });
     let known = run(lookup(dir, "f"));
-    let name = known.iter().find(|known| known.key == call(lookup(dir, "f"))).expect("its own");
+    let name = known.iter().find(|known| known.key == encode(lookup(dir, "f"))).expect("its own");
     assert_eq!(name.result, KnownResult::SameAs(getattr.clone()));
     let unaffected = [file(dir), file(ino), atime(ino)];
     assert!(name.objects.iter().all(|object| !unaffected.contains(object)), "{name:?}");
@@ -310,8 +310,8 @@ fn a_path_stays_known_while_its_file_and_its_directory_change() {
     assert!(known.len() == 1 && known[0].key == getattr, "its answer has the new attributes");
 
     let service = FileSystem::new(1 << 20, 9);
-    assert_eq!(service.scope(&call(write(ino, 0, "text"))), Scope::Objects(vec![file(ino)]));
-    assert_eq!(service.scope(&call(super::harness::unlink(dir, "f"))), Scope::Everything);
+    assert_eq!(service.scope(&encode(write(ino, 0, "text"))), Scope::Objects(vec![file(ino)]));
+    assert_eq!(service.scope(&encode(super::harness::unlink(dir, "f"))), Scope::Everything);
 }
 
 /// Every ordered operation frees some of what earlier ones have left.
@@ -326,8 +326,7 @@ fn an_operation_that_meets_a_delegation_notes_the_files_that_it_frees() {
     };
     let last = (0..300).map(&mut orphan).max().unwrap();
     host.session = SessionId(2);
-    let make = Operation::MkdirDelegated { parent: ROOT, name: "top".into(), mode: 0o755 };
-    host.order(make).unwrap();
+    host.delegate("top");
     host.close(SessionId(1));
     host.getattr(last);
     host.tree.objects();
@@ -340,14 +339,10 @@ fn an_operation_that_meets_a_delegation_notes_the_files_that_it_frees() {
 /// A mount knows that number if its client was confined while it ran.
 #[test]
 fn a_listing_of_a_confined_root_by_its_real_number_leaves_no_stale_attributes() {
-    let administrators = vec![ADMIN];
-    let mut host = Host::with(FileSystem { administrators, ..FileSystem::new(1 << 40, 1 << 20) });
+    let mut host = Host::administered();
     let top = host.make(mkdir(ROOT, "top", 0o755)).ino;
-    let rule = Some(Rule { subtree: Some(top), ..Rule::default() });
-    let record = RegisteredClient { rule, ..RegisteredClient::default() };
-    host.order_as(ADMIN, &Operation::SetClient { client: host.client, record });
-    let [list, getattr] = [readdir(top, 0, 4096), Operation::Getattr { ino: ROOT }]
-        .map(|operation| Call { credentials: root(), operation }.encode());
+    host.order_as(ADMIN, &set_rule(host.client, Rule { subtree: Some(top), ..Rule::default() }));
+    let [list, getattr] = [readdir(top, 0, 4096), Operation::Getattr { ino: ROOT }].map(encode);
     let mut cache = Cache::default();
     host.tree.objects();
     let listed = host.query(&list).expect("it only reads");
@@ -363,12 +358,11 @@ fn its_own_update_of_atime_leaves_a_mount_what_it_knows() {
     let mut host = Host::new();
     let dir = host.make(mkdir(ROOT, "d", 0o755)).ino;
     let ino = host.make(create(dir, "f", 0o644)).ino;
-    let call = |operation| Call { credentials: root(), operation }.encode();
     let touch = Touch::Never;
     let list = |plus| Operation::Readdir { ino: dir, cookie: 0, bytes_max: 4096, plus, touch };
     let mut cache = Cache::default();
     let accessed = [dir, ino].map(|ino| Operation::Accessed { ino, ctime: None });
-    for operation in [list(true)].into_iter().chain(accessed).map(call) {
+    for operation in [list(true)].into_iter().chain(accessed).map(encode) {
         host.tree.objects();
         let result = host.execute(&operation);
         let Objects { read, changed } = host.tree.objects();
@@ -376,7 +370,7 @@ fn its_own_update_of_atime_leaves_a_mount_what_it_knows() {
         cache.learn(&host, &operation, &result, &read.into_iter().chain(changed).collect());
     }
     assert!([dir, ino].map(|ino| host.getattr(ino)).iter().all(|it| it.atime > it.ctime));
-    for read in [list(false), lookup(dir, "f"), Operation::Getattr { ino }].map(call) {
+    for read in [list(false), lookup(dir, "f"), Operation::Getattr { ino }].map(encode) {
         assert_eq!(host.service.answer(&read, &mut cache), host.query(&read));
     }
 }
@@ -384,16 +378,15 @@ fn its_own_update_of_atime_leaves_a_mount_what_it_knows() {
 #[test]
 fn the_delegation_of_a_new_directory_ends_what_its_maker_knows_of_it() {
     let mut host = Host::new();
-    let call = |operation| Call { credentials: root(), operation }.encode();
-    let (make, mut cache) = (call(mkdir(ROOT, "d", 0o755)), Cache::default());
+    let (make, mut cache) = (encode(mkdir(ROOT, "d", 0o755)), Cache::default());
     host.tree.objects();
     let result = host.execute(&make);
     let Objects { read, changed } = host.tree.objects();
     cache.learn(&host, &make, &result, &read.into_iter().chain(changed).collect());
     let ino = super::harness::attributes(decode_outcome(&result).unwrap()).ino;
-    assert!(host.service.answer(&call(Operation::Getattr { ino }), &mut cache).is_some());
+    assert!(host.service.answer(&encode(Operation::Getattr { ino }), &mut cache).is_some());
     host.session = SessionId(2);
     host.order(Operation::Redelegate { ino, files_max: 9 }).unwrap();
     cache.forget(&host.tree.objects().changed.into_iter().collect());
-    assert_eq!(host.service.answer(&call(Operation::Getattr { ino }), &mut cache), None);
+    assert_eq!(host.service.answer(&encode(Operation::Getattr { ino }), &mut cache), None);
 }

@@ -19,12 +19,8 @@ const MEMORY_BYTES: u64 = 200_000;
 const OPERATION_BYTES: u64 = 4096;
 
 fn host(memory_bytes: u64) -> Host {
-    let plain = FileSystem::new(1 << 40, 1 << 20);
-    let administrators = vec![ADMIN];
-    let mut host =
-        Host::with(FileSystem { root_mode: 0o777, memory_bytes, administrators, ..plain });
-    host.checked = false;
-    host
+    let service = FileSystem { memory_bytes, ..Host::administered().service };
+    Host { checked: false, ..Host::with(service) }
 }
 
 /// Repeats an operation until there is no room. Returns how often it succeeded.

@@ -1,19 +1,16 @@
 //! The consistency check finds damage. The other tests only show that it reports none in a sound
 //! state.
 
-use bftfs_fs::{
-    FileSystem, Lock, LockKind, Operation, ROOT, RegisteredClient, Response, Rule, check,
-};
-use bftfs_proto::types::{ClientId, SessionId};
+use bftfs_fs::{Lock, LockKind, Operation, ROOT, Response, check};
+use bftfs_proto::types::SessionId;
 
-use super::harness::{Host, acl_bytes, create, mkdir, setxattr, symlink, unlink_kept, write};
+use super::harness::{
+    ADMIN, Host, acl_bytes, confine, create, mkdir, setxattr, symlink, unlink_kept, write,
+};
 
 /// A file system with a record in every table.
 fn full() -> Host {
-    let administrators = vec![ClientId(1)];
-    let service =
-        FileSystem { root_mode: 0o777, administrators, ..FileSystem::new(1 << 40, 1 << 20) };
-    let mut host = Host::with(service);
+    let mut host = Host::administered();
     let dir = host.make(mkdir(ROOT, "d", 0o755)).ino;
     let file = host.make(create(dir, "f", 0o644)).ino;
     host.make(write(file, 0, vec![1; 40_000]));
@@ -28,9 +25,7 @@ fn full() -> Host {
     assert_eq!(host.root(set.clone()), Ok(Response::Locked { any: true }));
     host.session = SessionId(2);
     assert_eq!(host.root(set), Ok(Response::Waiting));
-    let rule = Some(Rule { subtree: Some(dir), ..Rule::default() });
-    let record = RegisteredClient { rule, ..RegisteredClient::default() };
-    host.root(Operation::SetClient { client: ClientId(2), record }).expect("confined");
+    host.order_as(ADMIN, &confine(dir));
     host.make(create(dir, "u", 0o644));
     for session in [1, 2] {
         host.session = SessionId(session);

@@ -2,7 +2,7 @@
 
 use bftfs_fs::registry::{client, clients};
 use bftfs_fs::{
-    ADMIN_LOG_ENTRIES_MAX, AdminLogEntry, Call, Errno, FileSystem, IdRange, LEVEL, Operation, ROOT,
+    ADMIN_LOG_ENTRIES_MAX, AdminLogEntry, Errno, FileSystem, IdRange, LEVEL, Operation, ROOT,
     RegisteredClient, Response, Rule, approvals, decode_outcome, level_approval,
 };
 use bftfs_proto::service::{Context, Keys, Service as _};
@@ -147,7 +147,7 @@ fn no_replica_gets_the_key_of_another_founder() {
     let ask = |host: &mut Host, with: u8| {
         let (session, time, seq) = (host.session, Wall(host.time), host.seq);
         let context = Context { client: ClientId(4), session, time, seq };
-        let call = Call { credentials: root(), operation: replace(0, with) }.encode();
+        let call = encode(replace(0, with));
         let (nudges, keys) = (&mut Vec::new(), &mut Keys::new(&founders));
         let result = host.service.execute_with_keys(&mut host.tree, &context, &call, nudges, keys);
         decode_outcome(&result.to_bytes()).unwrap()

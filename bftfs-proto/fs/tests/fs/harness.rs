@@ -5,18 +5,20 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bftfs_fs::{
     Attributes, Call, Credentials, DirectoryEntry, Effect, Errno, FileSystem, FileType, Ino, LEVEL,
-    OPERATION_STEPS_MAX, Operation, Outcome, ROOT, RenameMode, Response, SetAttributes, Statistics,
-    Time, Touch, XattrMode, check, decode_outcome,
+    Logged, OPERATION_STEPS_MAX, Operation, Outcome, ROOT, RegisteredClient, RenameMode, Response,
+    Rule, SetAttributes, Statistics, Time, Touch, XattrMode, check, decode_outcome,
 };
 use bftfs_proto::contents::Contents;
 use bftfs_proto::message::Answer;
 use bftfs_proto::service::{Context, Nudge, Reading, Service};
-use bftfs_proto::types::{ClientId, Seq, SessionId, Wall};
+use bftfs_proto::types::{ClientId, ReplicaId, Seq, SessionId, Wall};
 use bftfs_proto::{Digest, Tree};
 use bytes::Bytes;
 
 /// The administrator, in file systems that have one.
 pub(crate) const ADMIN: ClientId = ClientId(9);
+/// The client whose rule is tested. The harness begins as client 1.
+pub(crate) const GUEST: ClientId = ClientId(2);
 
 /// The file system of one replica. Its state is checked after every operation.
 pub(crate) struct Host {
@@ -74,6 +76,11 @@ impl Host {
         Self::with(FileSystem { root_mode: 0o777, ..FileSystem::new(1 << 40, 1 << 20) })
     }
 
+    /// The same with [`ADMIN`].
+    pub(crate) fn administered() -> Self {
+        Self::with(FileSystem { administrators: vec![ADMIN], ..Self::new().service })
+    }
+
     pub(crate) fn with(service: FileSystem) -> Self {
         let time = 1_700_000_000_000_000_000;
         let (client, session) = (ClientId(1), SessionId(1));
@@ -86,11 +93,16 @@ impl Host {
     /// The same with an empty file system of this level, for tests that mean an old one.
     pub(crate) fn at_level(mut self, level: u32) -> Self {
         self.tree = Tree::new();
+        self.begin(level);
+        self
+    }
+
+    /// Makes a file system in the tree, which is empty.
+    pub(crate) fn begin(&mut self, level: u32) {
         self.service.genesis(&mut self.tree);
         if level > 1 {
             self.service.begin_at_level(&mut self.tree, level);
         }
-        self
     }
 
     pub(crate) fn context(&self) -> Context {
@@ -142,8 +154,7 @@ impl Host {
 
     /// Executes an operation as the superuser, without further checks. For thousands of operations.
     pub(crate) fn order(&mut self, operation: Operation) -> Outcome {
-        let call = Call { credentials: root(), operation }.encode();
-        decode_outcome(&self.execute(&call)).expect("outcomes are well-formed")
+        decode_outcome(&self.execute(&encode(operation))).expect("outcomes are well-formed")
     }
 
     /// Executes an operation of another client, which must succeed.
@@ -151,6 +162,32 @@ impl Host {
         let client = std::mem::replace(&mut self.client, client);
         self.order(operation.clone()).expect("the client is allowed to");
         self.client = client;
+    }
+
+    /// All founders report this level.
+    pub(crate) fn report_level(&mut self, level: u32) {
+        for id in (0..).take(self.service.founders) {
+            self.order_as(ReplicaId(id).as_client(), &Operation::ReportLevel { level });
+        }
+    }
+
+    /// Makes a directory in the root that is delegated to this session.
+    pub(crate) fn delegate(&mut self, at: &str) -> Ino {
+        match self.order(Operation::MkdirDelegated { parent: ROOT, name: name(at), mode: 0o755 }) {
+            Ok(Response::Delegated { attributes, .. }) => attributes.ino,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// Sends the first changes of a session in logs. Returns how many are refused.
+    pub(crate) fn replay(&mut self, changes: &[Operation]) -> Result<u32, Errno> {
+        let (mut first, mut all_refused) = (0, 0);
+        while first < changes.len() {
+            let log = logged(first as u64, 0, &changes[first..changes.len().min(first + 400)]);
+            let Response::Replayed { executed, refused, .. } = self.order(log)? else { panic!() };
+            (first, all_refused) = (executed.try_into().unwrap(), all_refused + refused);
+        }
+        Ok(all_refused)
     }
 
     pub(crate) fn close(&mut self, session: SessionId) {
@@ -188,9 +225,13 @@ impl Host {
     }
 
     /// Moves a directory out of a home, so that the way up to its top takes a step for each one.
-    pub(crate) fn scatter(&mut self, top: Ino) {
+    pub(crate) fn break_home(&mut self, top: Ino) {
         self.make(mkdir(top, "moved", 0o755));
         self.root(rename((top, "moved"), (ROOT, "moved"), RenameMode::Replace)).expect("moved");
+    }
+
+    pub(crate) fn exists(&mut self, ino: Ino) -> bool {
+        self.root(Operation::Getattr { ino }).is_ok()
     }
 
     pub(crate) fn getattr(&mut self, ino: Ino) -> Attributes {
@@ -336,6 +377,33 @@ pub(crate) fn getxattr(ino: Ino, at: &str) -> Operation {
 
 pub(crate) fn removexattr(ino: Ino, at: &str) -> Operation {
     Operation::Removexattr { ino, name: name(at) }
+}
+
+pub(crate) fn set_rule(client: ClientId, rule: Rule) -> Operation {
+    let record = RegisteredClient { rule: Some(rule), ..RegisteredClient::default() };
+    Operation::SetClient { client, record }
+}
+
+/// Confines [`GUEST`] to a directory.
+pub(crate) fn confine(top: Ino) -> Operation {
+    set_rule(GUEST, Rule { subtree: Some(top), ..Rule::default() })
+}
+
+/// A log of changes by the superuser, which all claim this time.
+pub(crate) fn logged(first: u64, time: u64, changes: &[Operation]) -> Operation {
+    let calls: Vec<Bytes> = changes.iter().cloned().map(encode).collect();
+    let entry = |call: &Bytes| Logged { time: Wall(time), bytes: call.len().try_into().unwrap() };
+    let (entries, data) = (calls.iter().map(entry).collect(), calls.concat().into());
+    Operation::Log { first, entries, returned: Vec::new(), data }
+}
+
+pub(crate) fn give_back(tops: &[Ino]) -> Operation {
+    Operation::Log { first: 0, entries: Vec::new(), returned: tops.into(), data: Bytes::new() }
+}
+
+/// Encodes a call of the superuser.
+pub(crate) fn encode(operation: Operation) -> Bytes {
+    Call { credentials: root(), operation }.encode()
 }
 
 /// Encodes an ACL as Linux does, from entries with tag, permissions and id.

@@ -4,36 +4,20 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use bftfs_fs::{
-    Call, Errno, FileSystem, IdRange, Ino, LEVEL, OPERATION_STEPS_MAX, Operation, Outcome, ROOT,
-    RegisteredClient, RenameMode, Rule, decode_outcome,
+    Errno, IdRange, Ino, LEVEL, OPERATION_STEPS_MAX, Operation, Outcome, ROOT, RenameMode, Rule,
+    decode_outcome,
 };
 use bftfs_proto::service::Service as _;
-use bftfs_proto::types::{ClientId, ReplicaId};
-use bytes::Bytes;
 use fastrand::Rng;
 
-use super::harness::{ADMIN, Host, attributes, create, mkdir, rename, root, setxattr, unlink};
-
-const GUEST: ClientId = ClientId(2);
-
-fn host() -> Host {
-    host_at(LEVEL)
-}
-
-fn host_at(level: u32) -> Host {
-    let plain = FileSystem::new(1 << 40, 1 << 20);
-    Host::with(FileSystem { administrators: vec![ADMIN], ..plain }).at_level(level)
-}
-
-fn confine(host: &mut Host, top: Ino) {
-    let rule = Some(Rule { subtree: Some(top), ..Rule::default() });
-    let record = RegisteredClient { rule, ..RegisteredClient::default() };
-    host.order_as(ADMIN, &Operation::SetClient { client: GUEST, record });
-}
+use super::harness::{
+    ADMIN, GUEST, Host, attributes, confine, create, encode, give_back, mkdir, rename, set_rule,
+    setxattr, unlink,
+};
 
 /// What the guest is told of a file, and the objects on which that depends.
 fn look(host: &mut Host, ino: Ino) -> (Outcome, BTreeSet<u64>) {
-    let call = Call { credentials: root(), operation: Operation::Getattr { ino } }.encode();
+    let call = encode(Operation::Getattr { ino });
     let client = std::mem::replace(&mut host.client, GUEST);
     host.tree.objects();
     let answer = host.query(&call).expect("a read");
@@ -43,10 +27,10 @@ fn look(host: &mut Host, ino: Ino) -> (Outcome, BTreeSet<u64>) {
 
 #[test]
 fn depth_costs_a_confined_client_nothing() {
-    let mut host = host();
+    let mut host = Host::administered();
     host.checked = false;
     let top = host.make(mkdir(ROOT, "top", 0o755)).ino;
-    confine(&mut host, top);
+    host.order_as(ADMIN, &confine(top));
     let mut at = top;
     let [near, far] = [10, 1000].map(|depth| {
         (0..depth).for_each(|_| at = host.make(mkdir(at, "d", 0o755)).ino);
@@ -61,7 +45,7 @@ fn depth_costs_a_confined_client_nothing() {
 #[test]
 fn a_confined_client_sees_its_subtree_and_hears_of_each_move_that_changes_it() {
     for seed in 0..200 {
-        let (mut host, mut rng) = (host(), Rng::with_seed(seed));
+        let (mut host, mut rng) = (Host::administered(), Rng::with_seed(seed));
         // Each with the index of its parent. Its own index is its name.
         let mut all = vec![(ROOT, 0)];
         for at in 1..12 {
@@ -69,7 +53,7 @@ fn a_confined_client_sees_its_subtree_and_hears_of_each_move_that_changes_it() {
             all.push((host.make(mkdir(all[parent].0, &at.to_string(), 0o755)).ino, parent));
         }
         let top = rng.usize(1..6);
-        confine(&mut host, all[top].0);
+        host.order_as(ADMIN, &confine(all[top].0));
         for _ in 0..6 {
             let before: Vec<_> = all[1..].iter().map(|(ino, _)| look(&mut host, *ino)).collect();
             let (moved, to) = (rng.usize(1..all.len()), rng.usize(..all.len()));
@@ -93,7 +77,7 @@ fn a_confined_client_sees_its_subtree_and_hears_of_each_move_that_changes_it() {
 
 #[test]
 fn a_restore_does_not_give_out_the_numbers_of_files_that_it_lost() {
-    let mut host = host();
+    let mut host = Host::administered();
     let dir = host.make(mkdir(ROOT, "d", 0o755)).ino;
     let backup = host.tree.clone();
     let make = |host: &mut Host| {
@@ -121,8 +105,7 @@ fn fill(host: &mut Host, directory: Ino, names: Range<u64>) -> Vec<Ino> {
 fn skip_numbers(host: &mut Host, top: Ino, times: u32) {
     for _ in 0..times {
         host.order(Operation::RedelegateRanges { ino: top, files_max: u64::MAX }).unwrap();
-        let (entries, returned) = (Vec::new(), vec![Ino(top.0 + 1)]);
-        host.order(Operation::Log { first: 0, entries, returned, data: Bytes::new() }).unwrap();
+        host.order(give_back(&[Ino(top.0 + 1)])).unwrap();
     }
 }
 
@@ -140,7 +123,7 @@ fn try_grant(host: &mut Host, ino: Ino, files_max: u64) -> (Option<Errno>, bool)
 #[test]
 fn from_level_4_the_grant_of_a_large_tree_reads_few_of_its_files() {
     const FILES: u64 = 70_000;
-    let mut host = Host { checked: false, ..host_at(3) };
+    let mut host = Host { checked: false, ..Host::administered().at_level(3) };
     let top = host.make(mkdir(ROOT, "top", 0o755)).ino;
     // With the top they are `FILES`, in two ranges.
     fill(&mut host, top, 1..50_000);
@@ -149,7 +132,7 @@ fn from_level_4_the_grant_of_a_large_tree_reads_few_of_its_files() {
     assert_eq!(try_grant(&mut host, top, FILES - 1), (Some(Errno::EFBIG), false));
     assert_eq!(try_grant(&mut host, top, FILES), (None, false));
 
-    host.order_as(ReplicaId(0).as_client(), &Operation::ReportLevel { level: 4 });
+    host.report_level(4);
     for most in [0, 32_768, 32_769, 50_000, FILES - 1] {
         assert_eq!(try_grant(&mut host, top, most), (Some(Errno::EFBIG), true), "{most}");
     }
@@ -170,12 +153,11 @@ fn from_level_4_the_grant_of_a_large_tree_reads_few_of_its_files() {
 
 #[test]
 fn the_grant_of_the_largest_tree_of_a_restricted_client_is_bounded() {
-    let mut host = Host { checked: false, ..host() };
+    let mut host = Host { checked: false, ..Host::administered() };
     let subtree = host.make(mkdir(ROOT, "subtree", 0o777)).ino;
     let (uids, squash) = (vec![IdRange { first: 7, last: 7 }], Some((7, 7)));
-    let rule = Some(Rule { subtree: Some(subtree), uids, squash, ..Rule::default() });
-    let record = RegisteredClient { rule, ..RegisteredClient::default() };
-    host.order_as(ADMIN, &Operation::SetClient { client: GUEST, record });
+    let rule = Rule { subtree: Some(subtree), uids, squash, ..Rule::default() };
+    host.order_as(ADMIN, &set_rule(GUEST, rule));
     fill(&mut host, subtree, 1..4096);
     host.client = GUEST;
     let top = host.make(mkdir(ROOT, "top", 0o755)).ino;

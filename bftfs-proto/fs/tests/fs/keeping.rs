@@ -11,10 +11,6 @@ fn release(ino: Ino) -> Operation {
     Operation::Release { inos: vec![ino] }
 }
 
-fn exists(host: &mut Host, ino: Ino) -> bool {
-    host.root(Operation::Getattr { ino }).is_ok()
-}
-
 #[test]
 fn a_file_kept_open_lives_until_it_is_released() {
     let mut host = Host::new();
@@ -27,10 +23,10 @@ fn a_file_kept_open_lives_until_it_is_released() {
     assert_eq!(errno(host.root(link(ino, ROOT, "c"))), Errno::ENOENT);
     host.session = SessionId(2);
     host.root(release(ino)).expect("ignored");
-    assert!(exists(&mut host, ino), "another session keeps it");
+    assert!(host.exists(ino), "another session keeps it");
     host.session = SessionId(1);
     host.root(release(ino)).expect("released");
-    assert!(!exists(&mut host, ino));
+    assert!(!host.exists(ino));
     host.root(release(ino)).expect("ignored");
     assert_eq!(host.statistics().used_bytes, 0);
 }
@@ -40,7 +36,7 @@ fn a_file_not_kept_is_gone_at_once() {
     let mut host = Host::new();
     let ino = host.make(create(ROOT, "a", 0o644)).ino;
     assert_eq!(kept(host.root(unlink(ROOT, "a"))), None);
-    assert!(!exists(&mut host, ino));
+    assert!(!host.exists(ino));
 }
 
 #[test]
@@ -56,7 +52,7 @@ fn the_end_of_a_session_releases_what_it_kept() {
     }
     host.close(SessionId(3));
     host.close(SessionId(1));
-    let alive: Vec<bool> = inos.iter().map(|&ino| exists(&mut host, ino)).collect();
+    let alive: Vec<bool> = inos.iter().map(|&ino| host.exists(ino)).collect();
     assert_eq!(alive, [false, true, false]);
     host.close(SessionId(2));
     assert_eq!(host.statistics().used_inodes, 1);
@@ -93,7 +89,7 @@ fn a_replaced_file_can_be_kept() {
         keep: true,
     };
     assert_eq!(kept(host.root(replace)), Some(old));
-    assert!(exists(&mut host, old));
+    assert!(host.exists(old));
     assert_eq!(kept(host.root(rename((ROOT, "a"), (ROOT, "c"), RenameMode::Replace))), None);
 }
 
@@ -116,7 +112,7 @@ fn a_removed_directory_can_be_kept_but_not_filled() {
     }
     assert_eq!(host.list(dir, 0).len(), 2);
     host.root(release(dir)).expect("released");
-    assert!(!exists(&mut host, dir));
+    assert!(!host.exists(dir));
 }
 
 #[test]
@@ -145,7 +141,7 @@ fn a_big_file_is_removed_bit_by_bit() {
     let mut host = Host::new();
     let (ino, _) = big(&mut host);
     host.root(unlink(ROOT, "big")).expect("removed");
-    assert!(!exists(&mut host, ino));
+    assert!(!host.exists(ino));
     assert_eq!(host.statistics().used_bytes, 0, "its space is free at once");
     assert!(host.tree.len() > 700, "{}", host.tree.len());
     for _ in 0..4 {

@@ -3,8 +3,8 @@
 
 use bftfs_fs::approvals::REQUEST_NANOS;
 use bftfs_fs::{
-    Allocation, Call, Errno, FileSystem, Ino, Logged, Operation, Outcome, ROOT, Response,
-    agreed_level, decode_outcome, level_approval, level_report, registry,
+    Allocation, Errno, FileSystem, Ino, Logged, Operation, Outcome, ROOT, Response, agreed_level,
+    decode_outcome, level_approval, level_report, registry,
 };
 use bftfs_proto::auth::Signer;
 use bftfs_proto::config::WINDOW_SEQS;
@@ -62,7 +62,7 @@ fn a_program_that_cannot_decode_an_operation_gives_the_same_answer() {
     let make = |host: &mut Host| host.make(create(ROOT, "f", 0o644)).ino;
     let ino = make(&mut newer);
     assert_eq!(make(&mut older), ino);
-    let call = Call { credentials: root(), operation: allocate(ino) }.encode();
+    let call = encode(allocate(ino));
     // The number of the operation follows the credentials: no user, no group, no further groups.
     let mut unknown = call.to_vec();
     unknown[3] = 0x7f;
@@ -73,14 +73,12 @@ fn a_program_that_cannot_decode_an_operation_gives_the_same_answer() {
 
 #[test]
 fn a_log_of_new_operations_is_executed_as_far_as_by_a_program_that_cannot_decode_them() {
-    let known =
-        Call { credentials: root(), operation: Operation::RaiseLevel { level: 2 } }.encode();
+    let known = encode(Operation::RaiseLevel { level: 2 });
     let mut unknown = known.to_vec();
     unknown[3] = 0x7f;
     let replay = |entry: &[u8]| {
         let mut host = Host::new().at_level(1);
-        let make = Operation::MkdirDelegated { parent: ROOT, name: "d".into(), mode: 0o755 };
-        host.order(make).expect("made");
+        host.delegate("d");
         // More than the steps that one log may take.
         let count = 10_000;
         let bytes = entry.len().try_into().expect("short");
@@ -105,7 +103,7 @@ fn upgraded(founders: usize, reports: u32, needed: u32) -> Host {
 /// program that does not know the operation gives the same answer and has the same state.
 fn raise(host: &mut Host, client: ClientId) -> Option<Vec<u32>> {
     host.client = client;
-    let call = Call { credentials: root(), operation: Operation::RaiseLevel { level: 2 } }.encode();
+    let call = encode(Operation::RaiseLevel { level: 2 });
     let (tree, service) = (host.tree.clone(), host.service.clone());
     let mut older = Host { tree, client, time: host.time, seq: host.seq, ..Host::with(service) };
     let answer = host.execute(&call);

@@ -1,14 +1,14 @@
 //! Files that lose their last name while another session may have them open.
 
 use bftfs_fs::{
-    Errno, FileSystem, Ino, LEVEL, Lock, LockKind, Operation, RELEASES_MAX, ROOT, RegisteredClient,
-    RenameMode, Response, Rule,
+    Errno, Ino, LEVEL, Lock, LockKind, Operation, RELEASES_MAX, ROOT, RenameMode, Response, Rule,
 };
 use bftfs_proto::service::Service as _;
-use bftfs_proto::types::{ClientId, SessionId};
+use bftfs_proto::types::SessionId;
 
 use super::harness::{
-    Host, create, errno, kept, link, mkdir, rename, rmdir, truncate, unlink, unlink_kept, write,
+    ADMIN, GUEST, Host, confine, create, errno, kept, link, mkdir, rename, rmdir, set_rule,
+    truncate, unlink, unlink_kept, write,
 };
 
 const SECOND: u64 = 1_000_000_000;
@@ -41,10 +41,6 @@ fn release(host: &mut Host, session: u64, ino: Ino) {
     by(host, session).root(Operation::Release { inos: vec![ino] }).expect("released");
 }
 
-fn exists(host: &mut Host, ino: Ino) -> bool {
-    host.root(Operation::Getattr { ino }).is_ok()
-}
-
 /// A file system to which some sessions subscribe, with a file of four bytes.
 fn subscribed(sessions: &[u64]) -> (Host, Ino) {
     subscribed_at(LEVEL, sessions)
@@ -65,7 +61,7 @@ fn a_file_is_freed_at_once_if_no_other_session_subscribes() {
     let (mut host, ino) = subscribed(&[1]);
     let keys = host.tree.len();
     assert_eq!(kept(host.root(unlink(ROOT, "f"))), None);
-    assert!(!exists(&mut host, ino));
+    assert!(!host.exists(ino));
     assert_eq!(host.tree.len(), keys - 4, "inode, name, slot and block");
     assert_eq!(subscribe(&mut host, 1, 0), (0, vec![], false));
 }
@@ -90,10 +86,10 @@ fn a_file_lives_until_all_subscribers_know_that_it_has_no_name() {
     }
     for session in [3, 1] {
         assert_eq!(subscribe(&mut host, session, 1), (1, vec![], false));
-        assert!(exists(&mut host, ino));
+        assert!(host.exists(ino));
     }
     assert_eq!(subscribe(&mut host, 2, 1), (1, vec![], false));
-    assert!(!exists(&mut host, ino));
+    assert!(!host.exists(ino));
     assert_eq!((host.statistics().used_inodes, host.statistics().used_bytes), (1, 0));
 }
 
@@ -111,9 +107,9 @@ fn a_file_held_by_several_sessions_lives_until_the_last_releases_it_or_ends() {
     release(&mut host, 1, ino);
     assert_eq!(by(&mut host, 4).read(ino, 0, 9), "text");
     host.close(SessionId(3));
-    assert!(exists(&mut host, ino));
+    assert!(host.exists(ino));
     release(&mut host, 2, ino);
-    assert!(!exists(&mut host, ino));
+    assert!(!host.exists(ino));
     assert_eq!(hold(&mut host, 2, &[ino]), []);
     assert_eq!(host.statistics().used_inodes, 1);
 }
@@ -123,14 +119,14 @@ fn a_release_frees_no_file_that_other_subscribers_may_have_open() {
     let (mut host, ino) = subscribed(&[1, 2]);
     host.root(unlink_kept(ROOT, "f")).expect("removed");
     release(&mut host, 1, ino);
-    assert!(exists(&mut host, ino));
+    assert!(host.exists(ino));
     subscribe(&mut host, 1, 1);
     assert_eq!(subscribe(&mut host, 2, 0).1, [ino]);
     assert_eq!(hold(&mut host, 2, &[ino]), [ino]);
     subscribe(&mut host, 2, 1);
-    assert!(exists(&mut host, ino));
+    assert!(host.exists(ino));
     release(&mut host, 2, ino);
-    assert!(!exists(&mut host, ino));
+    assert!(!host.exists(ino));
 }
 
 #[test]
@@ -139,13 +135,13 @@ fn removal_does_not_wait_for_sessions_that_ended_or_began_later() {
     host.root(unlink(ROOT, "f")).expect("removed");
     assert_eq!(subscribe(&mut host, 3, u64::MAX), (1, vec![], false), "it cannot have it open");
     subscribe(&mut host, 1, 1);
-    assert!(exists(&mut host, ino));
+    assert!(host.exists(ino));
     host.close(SessionId(2));
-    assert!(!exists(&mut host, ino));
+    assert!(!host.exists(ino));
     let ino = by(&mut host, 1).make(create(ROOT, "f", 0o644)).ino;
     host.close(SessionId(3));
     by(&mut host, 1).root(unlink(ROOT, "f")).expect("removed");
-    assert!(!exists(&mut host, ino), "alone again");
+    assert!(!host.exists(ino), "alone again");
 }
 
 #[test]
@@ -157,7 +153,7 @@ fn a_new_subscriber_is_told_of_all_files_in_limbo() {
     assert_eq!(hold(&mut host, 3, &[ino]), [ino]);
     host.close(SessionId(2));
     subscribe(&mut host, 3, 1);
-    assert!(exists(&mut host, ino));
+    assert!(host.exists(ino));
 }
 
 #[test]
@@ -169,7 +165,7 @@ fn replaced_files_enter_limbo_but_directories_and_special_files_do_not() {
     host.root(rmdir(ROOT, "d")).expect("removed");
     let symlink = host.make(super::harness::symlink(ROOT, "l", "to")).ino;
     host.root(unlink(ROOT, "l")).expect("removed");
-    assert_eq!([ino, dir, symlink].map(|ino| exists(&mut host, ino)), [true, false, false]);
+    assert_eq!([ino, dir, symlink].map(|ino| host.exists(ino)), [true, false, false]);
     assert_eq!(subscribe(&mut host, 2, 0), (1, vec![ino], false));
 }
 
@@ -212,7 +208,7 @@ fn a_subscriber_that_never_acknowledges_delays_removal_by_90_seconds_of_uptime()
             host.time += SECOND;
             subscribe(&mut host, 1, 1);
         }
-        assert!(!exists(&mut host, ino), "level {level}");
+        assert!(!host.exists(ino), "level {level}");
     }
 }
 
@@ -224,14 +220,14 @@ fn a_subscription_expires_after_90_seconds_and_can_be_renewed() {
         host.time += SECOND;
         subscribe(&mut host, 1, 1);
     }
-    assert!(!exists(&mut host, ino));
+    assert!(!host.exists(ino));
     let ino = host.make(create(ROOT, "f", 0o644)).ino;
     host.root(unlink(ROOT, "f")).expect("removed");
-    assert!(!exists(&mut host, ino), "there is no other subscriber");
+    assert!(!host.exists(ino), "there is no other subscriber");
     assert_eq!(subscribe(&mut host, 2, 0), (0, vec![], false));
     let ino = by(&mut host, 1).make(create(ROOT, "f", 0o644)).ino;
     host.root(unlink(ROOT, "f")).expect("removed");
-    assert!(exists(&mut host, ino), "it is a subscriber again");
+    assert!(host.exists(ino), "it is a subscriber again");
 }
 
 #[test]
@@ -242,21 +238,9 @@ fn holds_are_bounded() {
     assert_eq!(errno(host.root(Operation::Hold { inos })), Errno::EINVAL);
 }
 
-/// A host with client 1 as the administrator.
-fn administered() -> Host {
-    let administrators = vec![ClientId(1)];
-    let plain = FileSystem::new(1 << 40, 1 << 20);
-    Host::with(FileSystem { root_mode: 0o777, administrators, ..plain })
-}
-
-fn guest_may(host: &mut Host, rule: Rule) {
-    let record = RegisteredClient { rule: Some(rule), ..RegisteredClient::default() };
-    host.root(Operation::SetClient { client: ClientId(2), record }).expect("it has a rule");
-}
-
 /// A host with a client that is confined to a directory, and files inside and outside of it.
 fn confined() -> (Host, [Ino; 2]) {
-    let mut host = administered();
+    let mut host = Host::administered();
     let top = host.make(mkdir(ROOT, "top", 0o755)).ino;
     let dir = host.make(mkdir(top, "d", 0o755)).ino;
     let inos = [(dir, "in"), (ROOT, "out")].map(|(dir, name)| {
@@ -264,7 +248,7 @@ fn confined() -> (Host, [Ino; 2]) {
         host.make(write(ino, 0, "text"));
         ino
     });
-    guest_may(&mut host, Rule { subtree: Some(top), ..Rule::default() });
+    host.order_as(ADMIN, &confine(top));
     subscribe(&mut host, 1, u64::MAX);
     as_guest(&mut host, |host| drop(subscribe(host, 2, u64::MAX)));
     by(&mut host, 1).root(unlink(dir, "in")).expect("removed");
@@ -274,7 +258,7 @@ fn confined() -> (Host, [Ino; 2]) {
 }
 
 fn as_guest<T>(host: &mut Host, ask: impl FnOnce(&mut Host) -> T) -> T {
-    let client = std::mem::replace(&mut host.client, ClientId(2));
+    let client = std::mem::replace(&mut host.client, GUEST);
     host.session = SessionId(2);
     let told = ask(host);
     host.client = client;
@@ -297,19 +281,19 @@ fn a_confined_client_is_told_of_files_from_its_subtree_and_keeps_no_others() {
         subscribe(host, 2, 2);
     });
     subscribe(&mut host, 1, 2);
-    assert_eq!([within, without].map(|ino| exists(&mut host, ino)), [true, false]);
+    assert_eq!([within, without].map(|ino| host.exists(ino)), [true, false]);
     // The session that keeps it has acknowledged it.
     as_guest(&mut host, |host| {
         host.session = SessionId(3);
         assert_eq!(hold(host, 3, &[within]), []);
         release(host, 2, within);
     });
-    assert!(!exists(&mut host, within));
+    assert!(!host.exists(within));
 }
 
 #[test]
 fn a_read_only_client_keeps_no_further_files() {
-    let mut host = administered();
+    let mut host = Host::administered();
     let [before, after] = ["before", "after"].map(|name| {
         subscribe(&mut host, 1, u64::MAX);
         host.make(create(ROOT, name, 0o644)).ino
@@ -317,19 +301,19 @@ fn a_read_only_client_keeps_no_further_files() {
     as_guest(&mut host, |host| drop(subscribe(host, 2, 0)));
     host.root(unlink(ROOT, "before")).expect("removed");
     as_guest(&mut host, |host| assert_eq!(hold(host, 2, &[before]), [before]));
-    guest_may(&mut host, Rule { read_only: true, ..Rule::default() });
+    host.order_as(ADMIN, &set_rule(GUEST, Rule { read_only: true, ..Rule::default() }));
     host.root(unlink(ROOT, "after")).expect("removed");
     subscribe(&mut host, 1, 2);
-    assert!(exists(&mut host, after), "the guest was a subscriber when it lost its name");
+    assert!(host.exists(after), "the guest was a subscriber when it lost its name");
 
     as_guest(&mut host, |host| {
         assert_eq!(hold(host, 2, &[after, before]), [before]);
         assert_eq!(subscribe(host, 2, 0), (0, vec![], false), "it gets no files");
     });
-    assert!(!exists(&mut host, after), "and it delays nothing");
-    assert!(exists(&mut host, before));
+    assert!(!host.exists(after), "and it delays nothing");
+    assert!(host.exists(before));
     as_guest(&mut host, |host| release(host, 2, before));
-    assert!(!exists(&mut host, before));
+    assert!(!host.exists(before));
 }
 
 #[test]
@@ -342,11 +326,11 @@ fn a_new_cluster_releases_what_sessions_of_the_old_one_held() {
     host.root(unlink_kept(ROOT, "f")).expect("removed");
     assert!(take(by(&mut host, 1)).is_err(), "another session keeps it");
     host.begin_anew();
-    assert!(!exists(by(&mut host, 1), ino), "a new session with that number did not keep it");
+    assert!(!by(&mut host, 1).exists(ino), "a new session with that number did not keep it");
     assert_eq!(take(&mut host), Ok(Response::Locked { any: true }));
     let again = by(&mut host, 1).make(create(ROOT, "f", 0o644)).ino;
     host.root(unlink(ROOT, "f")).expect("removed");
-    assert!(!exists(&mut host, again), "there is no subscriber");
+    assert!(!host.exists(again), "there is no subscriber");
 }
 
 #[test]
@@ -386,10 +370,10 @@ fn a_subscription_costs_the_same_however_many_there_are() {
     assert_eq!(subscribe(&mut host, 1, 0).1, [ino]);
     let others = |host: &mut Host| (2..20).for_each(|session| drop(subscribe(host, session, 1)));
     others(&mut host);
-    assert!(exists(&mut host, ino));
+    assert!(host.exists(ino));
     subscribe(&mut host, 1, 1);
     others(&mut host);
-    assert!(!exists(&mut host, ino));
+    assert!(!host.exists(ino));
     host.checked = true;
     host.root(Operation::Null).expect("done");
 }
@@ -405,9 +389,9 @@ fn outages_in_a_row_take_no_file_from_a_living_session() {
     }
     assert_eq!(subscribe(&mut host, 2, 0).1, [ino]);
     for _ in 10..90 {
-        assert!(exists(&mut host, ino));
+        assert!(host.exists(ino));
         host.time += SECOND;
         host.order(Operation::Null).expect("done");
     }
-    assert!(!exists(&mut host, ino), "the cluster has run for 90 s");
+    assert!(!host.exists(ino), "the cluster has run for 90 s");
 }

@@ -6,7 +6,7 @@ use bftfs_fs::{
 };
 use bftfs_proto::types::SessionId;
 
-use super::harness::{Host, chmod, create, errno, mkdir, root, unlink, unlink_kept, user};
+use super::harness::{Host, chmod, create, encode, errno, mkdir, unlink, unlink_kept, user};
 use LockKind::{Read, Unlock, Write};
 
 const END: u64 = i64::MAX as u64;
@@ -54,7 +54,7 @@ impl Locks {
         let operation =
             Operation::SetLock { ino: self.ino, lock: lock(owner, kind, start, end), wait: false };
         self.host.session = SessionId(owner.0);
-        let outcome = self.host.execute(&Call { credentials: root(), operation }.encode());
+        let outcome = self.host.execute(&encode(operation));
         assert_eq!(decode_outcome(&outcome), Ok(HELD));
     }
 

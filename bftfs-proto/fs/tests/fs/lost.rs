@@ -3,13 +3,13 @@
 use bftfs_fs::history::HistoryChange;
 use bftfs_fs::salvage::{ATTRIBUTES, CONTENTS, INODES, mark_lost};
 use bftfs_fs::{
-    Allocation, Call, Errno, FileSystem, Ino, Operation, ROOT, Response, Sought, Touch, XattrMode,
-    check, decode_outcome, history,
+    Allocation, Errno, FileSystem, Ino, Operation, ROOT, Response, Sought, Touch, XattrMode, check,
+    decode_outcome, history,
 };
 use bftfs_proto::service::Service as _;
 use bftfs_proto::types::{ClientId, Wall};
 
-use super::harness::{Host, create, mkdir, root, truncate, unlink, write};
+use super::harness::{Host, create, encode, mkdir, truncate, unlink, write};
 
 const BYTES: usize = 32 << 10;
 const BLOCK: u64 = BYTES as u64;
@@ -73,7 +73,7 @@ fn what_needs_lost_bytes_fails_without_a_change_or_a_wait() {
         assert_eq!(host.root(operation).err(), Some(Errno::EIO), "{at}");
         assert!(files(&host) == before && !host.tree.has_missed(), "{at}");
     }
-    let call = Call { credentials: root(), operation: read(ino, BLOCK, BLOCK) }.encode();
+    let call = encode(read(ino, BLOCK, BLOCK));
     let digest = host.service.query_digest(&host.tree, &host.context(), &call).unwrap();
     assert_eq!(decode_outcome(&digest.result.to_bytes()).unwrap(), Err(Errno::EIO));
     let hole = host.root(Operation::Seek { ino, offset: 0, sought: Sought::Hole });

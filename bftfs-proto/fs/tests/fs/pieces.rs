@@ -14,7 +14,7 @@ use bytes::Bytes;
 use fastrand::Rng;
 
 use super::caching::Cache;
-use super::harness::{Host, chmod, create, root, truncate, user, write};
+use super::harness::{Host, chmod, create, encode, root, truncate, user, write};
 
 #[derive(Default)]
 struct Store(RefCell<Cache>);
@@ -46,7 +46,7 @@ impl Reader {
     /// Another client changes something.
     fn change(&mut self, operation: Operation) {
         self.host.tree.objects();
-        let result = self.host.execute(&Call { credentials: root(), operation }.encode());
+        let result = self.host.execute(&encode(operation));
         decode_outcome(&result).unwrap().expect("it is allowed");
         self.store.0.get_mut().forget(&self.host.tree.objects().changed.into_iter().collect());
     }

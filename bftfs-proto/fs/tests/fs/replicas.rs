@@ -7,12 +7,13 @@ use bftfs_fs::{
     DiskSpace, Errno, FileSystem, Operation, Outcome, ROOT, RegisteredClient, Response, Rule,
     voting_report, wanted_delegations,
 };
-use bftfs_proto::auth::{PublicKey, Signer};
+use bftfs_proto::auth::PublicKey;
 use bftfs_proto::config::{CHECKPOINT_INTERVAL_SEQS, REPLICAS_MAX, WINDOW_SEQS};
 use bftfs_proto::members::{FORMER_KEYS_MAX, Former, Members};
 use bftfs_proto::service::Service as _;
 use bftfs_proto::types::{ClientId, ReplicaId, Seq, SessionId};
 
+use super::approvals::key;
 use super::harness::*;
 
 /// Batches after which every change is in effect.
@@ -23,10 +24,6 @@ fn host(founders: usize) -> Host {
     let mut host = Host::with(FileSystem { founders, administrators: vec![ADMIN], ..plain });
     host.client = ADMIN;
     host
-}
-
-fn key(number: u8) -> PublicKey {
-    Signer::from_seed(&[number; 32]).public()
 }
 
 fn address(port: u16) -> SocketAddr {
@@ -207,12 +204,10 @@ fn after_a_former_report(
 #[test]
 fn a_former_replica_does_not_help_to_reclaim_a_delegation() {
     let want = |host: &mut Host| {
-        let made = host.order(Operation::MkdirDelegated { parent: ROOT, name: name("d"), mode: 0 });
-        let Ok(Response::Delegated { attributes, .. }) = made else { panic!("{made:?}") };
-        let since = host.now();
+        let (ino, since) = (host.delegate("d"), host.now());
         host.session = SessionId(2);
         assert_eq!(host.order(rmdir(ROOT, "d")), Err(Errno::EBUSY));
-        Operation::ReclaimGrant { ino: attributes.ino, since }
+        Operation::ReclaimGrant { ino, since }
     };
     after_a_former_report(want, |mut host, reclaim| {
         for replica in [0, 1, 3] {

@@ -8,7 +8,7 @@ use bftfs_fs::registry::PATHS_MAX;
 use bftfs_fs::{
     AdminRequest, Errno, FileSystem, Ino, Operation, ROOT, RegisteredClient, Response, Rule, Time,
 };
-use bftfs_proto::types::{ClientId, ReplicaId, Wall};
+use bftfs_proto::types::{ClientId, Wall};
 use proptest::collection::vec;
 use proptest::prelude::*;
 
@@ -160,7 +160,7 @@ fn a_request_outlasts_the_rise_and_released_programs_find_their_last() {
     ask(host, 1, &Operation::SetApprovals { needed: 2 }).unwrap();
     ask(host, 1, &retain("dropped", 1)).unwrap();
     ask(host, 1, &retain("a", 1)).unwrap();
-    host.order_as(ReplicaId(0).as_client(), &Operation::ReportLevel { level: 4 });
+    host.report_level(4);
     for change in [retain("b", 1), hold("held")] {
         assert_eq!(ask(host, 1, &change), requested(1, 2));
     }

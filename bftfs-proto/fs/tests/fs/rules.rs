@@ -7,25 +7,18 @@ use bftfs_fs::{
     SetAttributes, Sought, Touch, XattrMode, decode_outcome,
 };
 use bftfs_proto::Tree;
-use bftfs_proto::auth::{PublicKey, Signer};
+use bftfs_proto::auth::PublicKey;
 use bftfs_proto::service::{Context, Service as _};
 use bftfs_proto::types::{ClientId, Seq, SessionId, Wall};
 use bytes::Bytes;
 use proptest::collection::vec;
 use proptest::prelude::*;
 
+use super::approvals::key;
 use super::harness::{
-    ADMIN, Host, attributes, chmod, chown, create, link, lookup, mkdir, mknod, name, readdir,
-    rename, rmdir, root, symlink, truncate, unlink, unlink_kept, user, write,
+    ADMIN, GUEST, Host, attributes, chmod, chown, create, encode, link, lookup, mkdir, mknod, name,
+    readdir, rename, rmdir, root, set_rule, symlink, truncate, unlink, unlink_kept, user, write,
 };
-
-/// The client under test. Client 1 executes the operations of the harness.
-const GUEST: ClientId = ClientId(2);
-
-fn host() -> Host {
-    let plain = FileSystem::new(1 << 40, 1 << 20);
-    Host::with(FileSystem { root_mode: 0o777, administrators: vec![ADMIN], ..plain })
-}
 
 /// Executes a call of a client in a session of its own. If it only reads, the answer without
 /// ordering must be the same.
@@ -47,29 +40,18 @@ fn guest(host: &mut Host, operation: Operation) -> Outcome {
     ask(host, GUEST, &root(), operation)
 }
 
-fn set(id: ClientId, rule: Rule) -> Operation {
-    Operation::SetClient {
-        client: id,
-        record: RegisteredClient { rule: Some(rule), ..RegisteredClient::default() },
-    }
-}
-
 fn admin(host: &mut Host, operation: Operation) -> Outcome {
     ask(host, ADMIN, &root(), operation)
 }
 
 /// Sets the rule of the guest. Repeats the operation while the index is built.
 fn rule(host: &mut Host, rule: Rule) {
-    while admin(host, set(GUEST, rule.clone())) == Err(Errno::EBUSY) {}
+    while admin(host, set_rule(GUEST, rule.clone())) == Err(Errno::EBUSY) {}
     assert_eq!(client(&host.tree, GUEST).unwrap().rule, Some(rule));
 }
 
 fn confine(host: &mut Host, top: Ino) {
     rule(host, Rule { subtree: Some(top), ..Rule::default() });
-}
-
-fn key(seed: u8) -> PublicKey {
-    Signer::from_seed(&[seed; 32]).public()
 }
 
 /// Operations that change an inode or its contents.
@@ -127,11 +109,11 @@ fn copy(ino: Ino, target: Ino, target_offset: u64) -> Operation {
 
 #[test]
 fn clients_without_a_rule_may_do_everything_but_administer() {
-    let mut host = host();
+    let mut host = Host::administered();
     let made = attributes(guest(&mut host, mkdir(ROOT, "d", 0o700))).ino;
     attributes(guest(&mut host, create(made, "f", 0o600)));
     for operation in [
-        set(GUEST, Rule { admin: true, ..Rule::default() }),
+        set_rule(GUEST, Rule { admin: true, ..Rule::default() }),
         Operation::RevokeClient { client: ADMIN },
         Operation::ListClients { after: None },
         Operation::SetCapacity { bytes: None, inodes: None, memory_bytes: None },
@@ -143,7 +125,7 @@ fn clients_without_a_rule_may_do_everything_but_administer() {
 
 #[test]
 fn a_read_only_client_changes_nothing_not_even_atime() {
-    let mut host = host();
+    let mut host = Host::administered();
     let dir = host.make(mkdir(ROOT, "dir", 0o777)).ino;
     let file = host.make(create(dir, "f", 0o666)).ino;
     host.make(write(file, 0, "text"));
@@ -171,7 +153,7 @@ fn a_read_only_client_changes_nothing_not_even_atime() {
 
 #[test]
 fn a_client_acts_as_the_users_of_its_rule_whatever_it_says() {
-    let mut host = host();
+    let mut host = Host::administered();
     let secret = host.make(create(ROOT, "secret", 0o640)).ino;
     host.make(chown(secret, Some(5), Some(50)));
     let ids = |first, last| IdRange { first, last };
@@ -194,7 +176,7 @@ fn a_client_acts_as_the_users_of_its_rule_whatever_it_says() {
 
 #[test]
 fn a_squashed_root_is_nobody_and_its_group_too() {
-    let mut host = host();
+    let mut host = Host::administered();
     let own = host.make(create(ROOT, "own", 0o660)).ino;
     let ids = vec![IdRange { first: 1000, last: 1000 }];
     let squash = Some((65534, 65533));
@@ -235,7 +217,7 @@ fn place(host: &mut Host) -> Place {
 
 #[test]
 fn the_top_of_a_subtree_is_its_clients_root() {
-    let mut host = host();
+    let mut host = Host::administered();
     let Place { top, dir, file, .. } = place(&mut host);
     assert_eq!(attributes(guest(&mut host, Operation::Getattr { ino: ROOT })).ino, ROOT);
     assert_eq!(attributes(guest(&mut host, lookup(ROOT, "dir"))).ino, dir);
@@ -276,7 +258,7 @@ fn the_top_of_a_subtree_is_its_clients_root() {
 
 #[test]
 fn guessed_inodes_outside_of_a_subtree_are_stale() {
-    let mut host = host();
+    let mut host = Host::administered();
     let Place { outside: [dir, file], .. } = place(&mut host);
     let before = host.tree.seal().root;
     for ino in [dir, file] {
@@ -290,7 +272,7 @@ fn guessed_inodes_outside_of_a_subtree_are_stale() {
 
 #[test]
 fn nothing_is_linked_or_renamed_over_the_border_of_a_subtree() {
-    let mut host = host();
+    let mut host = Host::administered();
     let Place { dir, file, outside: [outer, other], .. } = place(&mut host);
     for operation in [
         link(other, dir, "stolen"),
@@ -305,7 +287,7 @@ fn nothing_is_linked_or_renamed_over_the_border_of_a_subtree() {
 
 #[test]
 fn a_file_lies_where_any_of_its_names_does() {
-    let mut host = host();
+    let mut host = Host::administered();
     let Place { dir, file, outside: [outer, other], .. } = place(&mut host);
     let look = |host: &mut Host, ino| guest(host, Operation::Getattr { ino }).map(drop);
     host.make(link(other, dir, "shared"));
@@ -323,7 +305,7 @@ fn a_file_lies_where_any_of_its_names_does() {
 
 #[test]
 fn what_is_too_far_from_the_top_is_not_found() {
-    let mut host = host();
+    let mut host = Host::administered();
     let Place { top, file, .. } = place(&mut host);
     host.checked = false;
     let (mut at, mut chain) = (top, Vec::new());
@@ -331,10 +313,10 @@ fn what_is_too_far_from_the_top_is_not_found() {
         at = host.make(mkdir(at, "d", 0o777)).ino;
         chain.push(at);
     }
-    host.scatter(top);
+    host.break_home(top);
     let service = host.service.clone();
     let mut look = |ino| {
-        let call = Call { credentials: root(), operation: Operation::Getattr { ino } }.encode();
+        let call = encode(Operation::Getattr { ino });
         let context =
             Context { client: GUEST, session: SessionId(2), time: Wall(host.time), seq: Seq(0) };
         let outcome = service.execute(&mut host.tree, &context, &call, &mut Vec::new()).to_bytes();
@@ -346,13 +328,13 @@ fn what_is_too_far_from_the_top_is_not_found() {
 
 #[test]
 fn files_kept_by_a_confined_session_are_accessible_to_it_alone() {
-    let mut host = host();
+    let mut host = Host::administered();
     let Place { dir, file, .. } = place(&mut host);
     guest(&mut host, unlink_kept(dir, "f")).unwrap();
     let read = Operation::Read { ino: file, offset: 0, length: 9, touch: Touch::Never };
     assert_eq!(guest(&mut host, read.clone()), Ok(Response::Data("text".into())));
     // A fast read may name any session, so it is not answered.
-    let call = Call { credentials: root(), operation: read.clone() }.encode();
+    let call = encode(read.clone());
     let time = Wall(host.time);
     let claimed =
         Context { client: GUEST, session: SessionId(u64::from(GUEST.0)), time, seq: Seq(0) };
@@ -366,14 +348,14 @@ fn files_kept_by_a_confined_session_are_accessible_to_it_alone() {
 
 #[test]
 fn the_index_is_built_bit_by_bit_while_files_change() {
-    let mut host = host();
+    let mut host = Host::administered();
     host.checked = false;
     let top = host.make(mkdir(ROOT, "top", 0o777)).ino;
     let mut files: Vec<Ino> = Vec::new();
     for number in 0..2500 {
         files.push(host.make(create(top, &format!("f{number:04}"), 0o666)).ino);
     }
-    let confined = set(GUEST, Rule { subtree: Some(top), ..Rule::default() });
+    let confined = set_rule(GUEST, Rule { subtree: Some(top), ..Rule::default() });
     assert_eq!(admin(&mut host, confined.clone()), Err(Errno::EBUSY));
     assert_eq!(client(&host.tree, GUEST), None, "not before the index is complete");
     // On both sides of the cursor of the index.
@@ -391,7 +373,7 @@ fn the_index_is_built_bit_by_bit_while_files_change() {
 
 #[test]
 fn a_revoked_client_is_refused_everything_at_once() {
-    let mut host = host();
+    let mut host = Host::administered();
     let file = attributes(guest(&mut host, create(ROOT, "f", 0o666))).ino;
     admin(&mut host, Operation::RevokeClient { client: GUEST }).unwrap();
     for operation in looks(file).into_iter().chain(changes(ROOT)) {
@@ -407,19 +389,19 @@ fn a_revoked_client_is_refused_everything_at_once() {
 
 #[test]
 fn the_last_administrator_stays_and_may_name_others() {
-    let mut host = host();
-    for operation in [Operation::RevokeClient { client: ADMIN }, set(ADMIN, Rule::default())] {
+    let mut host = Host::administered();
+    for operation in [Operation::RevokeClient { client: ADMIN }, set_rule(ADMIN, Rule::default())] {
         assert_eq!(admin(&mut host, operation), Err(Errno::EPERM));
     }
     rule(&mut host, Rule { admin: true, ..Rule::default() });
     guest(&mut host, Operation::RevokeClient { client: ADMIN }).unwrap();
-    assert_eq!(admin(&mut host, set(ADMIN, Rule::default())), Err(Errno::EACCES));
+    assert_eq!(admin(&mut host, set_rule(ADMIN, Rule::default())), Err(Errno::EACCES));
     assert_eq!(guest(&mut host, Operation::RevokeClient { client: GUEST }), Err(Errno::EPERM));
 }
 
 #[test]
 fn records_are_bounded_and_checked() {
-    let mut host = host();
+    let mut host = Host::administered();
     host.checked = false;
     let dir = host.make(mkdir(ROOT, "d", 0o777)).ino;
     let file = host.make(create(dir, "f", 0o666)).ino;
@@ -430,9 +412,9 @@ fn records_are_bounded_and_checked() {
         Rule { admin: true, subtree: Some(dir), ..Rule::default() },
     ];
     for rule in wrong {
-        assert_eq!(admin(&mut host, set(GUEST, rule)), Err(Errno::EINVAL));
+        assert_eq!(admin(&mut host, set_rule(GUEST, rule)), Err(Errno::EINVAL));
     }
-    let at = |ino| set(GUEST, Rule { subtree: Some(ino), ..Rule::default() });
+    let at = |ino| set_rule(GUEST, Rule { subtree: Some(ino), ..Rule::default() });
     assert_eq!(admin(&mut host, at(file)), Err(Errno::ENOTDIR));
     assert_eq!(admin(&mut host, at(Ino(999))), Err(Errno::ESTALE));
     let record = |id: u32, name: &str, key| Operation::SetClient {
@@ -452,13 +434,13 @@ fn records_are_bounded_and_checked() {
 #[test]
 fn the_registry_is_listed_in_pages_and_ends() {
     // From level 2 on, revocations have room of their own.
-    let mut host = host().at_level(1);
+    let mut host = Host::administered().at_level(1);
     let context =
         |time| Context { client: ADMIN, session: SessionId(9), time: Wall(time), seq: Seq(0) };
     let revoke = |id| Operation::RevokeClient { client: ClientId(id) };
     let mut last = Ok(Response::Done);
     for id in 10..10 + CLIENTS_MAX {
-        let call = Call { credentials: root(), operation: revoke(id) }.encode();
+        let call = encode(revoke(id));
         let bytes = host
             .service
             .execute(&mut host.tree, &context(u64::from(id)), &call, &mut Vec::new())
@@ -484,8 +466,7 @@ fn the_registry_is_listed_in_pages_and_ends() {
     assert_eq!(listed, clients(&host.tree).collect::<Vec<_>>());
 
     host.service.begin_at_level(&mut host.tree, 2);
-    let record = RegisteredClient { rule: Some(Rule::default()), ..RegisteredClient::default() };
-    let admitted = admin(&mut host, Operation::SetClient { client: ClientId(5), record });
+    let admitted = admin(&mut host, set_rule(ClientId(5), Rule::default()));
     assert_eq!((admitted, admin(&mut host, revoke(5))), (Err(Errno::ENOSPC), Ok(Response::Done)));
     let beyond = Operation::ListClients { after: Some(ClientId(u32::MAX)) };
     assert_eq!(admin(&mut host, beyond), Ok(Response::Clients { clients: vec![], end: true }));
@@ -510,7 +491,7 @@ fn seen_outside(tree: &Tree, service: &FileSystem, inos: &[Ino]) -> Vec<Option<B
         ]
     };
     let operations = inos.iter().flat_map(|ino| looks(*ino));
-    let calls = operations.map(|operation| Call { credentials: root(), operation }.encode());
+    let calls = operations.map(encode);
     calls.map(|call| Some(service.query(tree, &context, &call)?.result.to_bytes())).collect()
 }
 
@@ -549,7 +530,7 @@ fn anything() -> impl Strategy<Value = Operation> {
             open: true,
         }),
         1 => (0..10_u32).prop_map(|id| Operation::RevokeClient { client: ClientId(id) }),
-        1 => Just(set(GUEST, Rule { admin: true, ..Rule::default() })),
+        1 => Just(set_rule(GUEST, Rule { admin: true, ..Rule::default() })),
     ]
 }
 
@@ -561,7 +542,7 @@ proptest! {
         operations in vec(anything(), 1..60),
         lies in 0..3_u32,
     ) {
-        let mut host = host();
+        let mut host = Host::administered();
         let Place { top, outside, .. } = place(&mut host);
         let [outer, other] = outside;
         let beside = attributes(host.root(lookup(ROOT, "beside"))).ino;

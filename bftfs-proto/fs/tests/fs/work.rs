@@ -1,33 +1,23 @@
 //! Bounds on the work of one operation.
 
-use bftfs_fs::{
-    Call, Errno, FileSystem, Ino, Lock, LockKind, Operation, ROOT, RegisteredClient, RenameMode,
-    Rule, decode_outcome,
-};
+use bftfs_fs::{Errno, Ino, Lock, LockKind, Operation, ROOT, RenameMode, decode_outcome};
 use bftfs_proto::service::{Context, Service as _};
-use bftfs_proto::types::{ClientId, Seq, SessionId, Wall};
+use bftfs_proto::types::{Seq, SessionId, Wall};
 
-use super::harness::{Host, create, errno, mkdir, rename, root, unlink_kept};
-
-const ADMIN: ClientId = ClientId(1);
-const GUEST: ClientId = ClientId(2);
+use super::harness::{
+    ADMIN, GUEST, Host, confine, create, encode, errno, give_back, mkdir, rename, unlink_kept,
+};
 
 /// A client that is confined to a directory, and a directory far below it.
 fn deep(levels: usize) -> (Host, Ino) {
-    let administrators = vec![ADMIN];
-    let plain = FileSystem::new(1 << 40, 1 << 20);
-    let mut host = Host::with(FileSystem { root_mode: 0o777, administrators, ..plain });
-    host.checked = false;
+    let mut host = Host { client: ADMIN, checked: false, ..Host::administered() };
     let top = host.make(mkdir(ROOT, "top", 0o777)).ino;
     let mut at = top;
     for _ in 0..levels {
         at = host.make(mkdir(at, "d", 0o777)).ino;
     }
-    host.scatter(top);
-    let rule = Some(Rule { subtree: Some(top), ..Rule::default() });
-    let record = RegisteredClient { rule, ..RegisteredClient::default() };
-    let confine = Operation::SetClient { client: GUEST, record };
-    while host.root(confine.clone()) == Err(Errno::EBUSY) {}
+    host.break_home(top);
+    while host.root(confine(top)) == Err(Errno::EBUSY) {}
     (host, at)
 }
 
@@ -38,7 +28,7 @@ fn holding_files_costs_a_few_steps_each_and_none_if_they_are_too_many() {
         Context { client: GUEST, session: SessionId(2), time: Wall(host.time + 1), seq: Seq(0) };
     for (count, told, most) in [(1024, None, 8 * 1024), (100_000, Some(Errno::EINVAL), 100)] {
         let operation = Operation::Hold { inos: vec![bottom; count] };
-        let call = Call { credentials: root(), operation }.encode();
+        let call = encode(operation);
         let began = host.tree.steps();
         assert_eq!(host.query_as(&context, &call), None);
         assert!(host.tree.steps() - began < 10, "a fast read of a change looks nothing up");
@@ -94,13 +84,9 @@ fn released_files_that_many_have_locked_are_freed_bit_by_bit() {
 #[test]
 fn a_log_returns_a_bounded_number_of_directories() {
     let mut host = Host::new();
-    host.order(Operation::MkdirDelegated { parent: ROOT, name: "top".into(), mode: 0o755 })
-        .expect("delegated");
-    let (entries, returned) = (Vec::new(), vec![ROOT; 500_000]);
-    let log = Operation::Log { first: 0, entries, returned, data: bytes::Bytes::new() };
-    let (call, began) = (Call { credentials: root(), operation: log }.encode(), host.tree.steps());
-    let context =
-        Context { client: host.client, session: host.session, time: Wall(host.time), seq: Seq(0) };
+    host.delegate("top");
+    let call = encode(give_back(&vec![ROOT; 500_000]));
+    let (context, began) = (host.context(), host.tree.steps());
     let outcome = host.service.execute(&mut host.tree, &context, &call, &mut Vec::new());
     let steps = host.tree.steps() - began;
     assert!(steps < 100, "{steps} steps");

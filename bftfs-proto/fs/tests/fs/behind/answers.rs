@@ -1,43 +1,33 @@
 //! Delegations change no answer.
 
 use bftfs_fs::{
-    Allocation, Attributes, Call, Errno, FileSystem, Logged, Operation, ROOT, RegisteredClient,
-    Response, Rule, Touch, wanted_delegations,
+    Allocation, Attributes, Errno, Operation, ROOT, Response, Rule, Touch, wanted_delegations,
 };
 use bftfs_proto::client::{Failure, How};
-use bftfs_proto::types::{ClientId, SessionId, Wall};
+use bftfs_proto::types::{ClientId, SessionId};
 
 use super::{EPOCH, SECOND, World};
 use crate::harness::{
-    ADMIN, Host, attributes, chmod, create, errno, lookup, mkdir, name, root, unlink, user, write,
+    ADMIN, Host, attributes, chmod, create, encode, errno, logged, lookup, mkdir, name, unlink,
+    user, write,
 };
 
 pub(super) fn administered(mounts: u64) -> World {
-    let mut world = World::new(mounts);
-    let service = FileSystem { administrators: vec![ADMIN], ..world.host.service.clone() };
-    world.host = Host::with(service);
-    world
+    World { host: Host::administered(), ..World::new(mounts) }
 }
 
 pub(super) fn set_rule(host: &mut Host, client: ClientId, rule: Rule) {
-    let record = RegisteredClient { rule: Some(rule), ..RegisteredClient::default() };
-    host.order_as(ADMIN, &Operation::SetClient { client, record });
+    host.order_as(ADMIN, &crate::harness::set_rule(client, rule));
 }
 
 #[test]
 fn the_replicas_execute_nothing_after_a_change_that_they_refuse() {
     let mut host = Host::new();
-    let made =
-        host.order(Operation::MkdirDelegated { parent: ROOT, name: name("top"), mode: 0o755 });
-    let Ok(Response::Delegated { attributes: top, .. }) = made else { panic!("{made:?}") };
-    let calls = [create(top.ino, "a", 0o644), unlink(top.ino, "x"), create(top.ino, "b", 0o644)];
-    let calls = calls.map(|operation| Call { credentials: root(), operation }.encode());
-    let logged =
-        |call: &bytes::Bytes| Logged { time: Wall(0), bytes: call.len().try_into().unwrap() };
-    let (entries, data) = (calls.iter().map(logged).collect(), calls.concat().into());
-    let replayed = host.order(Operation::Log { first: 0, entries, returned: Vec::new(), data });
+    let top = host.delegate("top");
+    let changes = [create(top, "a", 0o644), unlink(top, "x"), create(top, "b", 0o644)];
+    let replayed = host.order(logged(0, 0, &changes));
     assert_eq!(replayed, Ok(Response::Replayed { executed: 3, refused: 2, is_short: false }));
-    assert_eq!(host.names(top.ino), [name("a")]);
+    assert_eq!(host.names(top), [name("a")]);
 }
 
 #[test]
@@ -115,7 +105,7 @@ fn a_confined_client_finds_its_files_while_another_mount_holds_them() {
     assert_eq!(world.mounts[0].client.status().delegations, 2);
     let confined = |world: &mut World, operation| {
         (world.host.client, world.host.session) = (ClientId(2), SessionId(9));
-        let call = Call { credentials: root(), operation: Operation::clone(&operation) }.encode();
+        let call = encode(Operation::clone(&operation));
         let (answered, outcome) = (world.host.query(&call).is_some(), world.host.order(operation));
         world.host.client = ClientId(1);
         (answered, outcome)

@@ -2,13 +2,13 @@
 
 use std::collections::VecDeque;
 
-use bftfs_fs::{Call, Ino, Operation, Outcome, RETURN_NANOS_MAX, ROOT, Response, decode_outcome};
+use bftfs_fs::{Ino, Operation, Outcome, RETURN_NANOS_MAX, ROOT, Response, decode_outcome};
 use bftfs_proto::client::{Failure, How};
 use bftfs_proto::config::BULK_BYTES;
 use bytes::Bytes;
 
 use super::{SECOND, World};
-use crate::harness::{create, mkdir, name, root, write};
+use crate::harness::{create, encode, mkdir, name, write};
 
 /// Bytes a second that a link of 1 Mbit/s carries to each of four replicas.
 const MBIT: u64 = 1_000_000 / 8 / 4;
@@ -174,7 +174,7 @@ fn small_changes_are_sent_once() {
     let (top, mut bytes) = (Ino(link.file.0 - 1), 0);
     for at in 0..10_000 {
         let operation = create(top, &format!("{at:0100}"), 0o644);
-        bytes += Call { credentials: root(), operation: operation.clone() }.encode().len() as u64;
+        bytes += encode(operation.clone()).len() as u64;
         let ticket = link.begin(operation);
         link.end(ticket).unwrap().unwrap();
     }

@@ -1,12 +1,11 @@
 //! Where later ranges meet restores, moves, locks and large trees, and write-backs meet the log.
 
-use bftfs_fs::{Call, FileSystem, Ino, LEVEL, Operation, Outcome, ROOT, RenameMode, Response};
+use bftfs_fs::{Call, Ino, LEVEL, Operation, Outcome, ROOT, RenameMode, Response};
 use bftfs_proto::service::Service as _;
-use bftfs_proto::types::{ReplicaId, SessionId};
-use bytes::Bytes;
+use bftfs_proto::types::SessionId;
 
 use super::World;
-use crate::harness::{Host, create, mkdir, rename, rmdir, write};
+use crate::harness::{Host, create, give_back, mkdir, rename, rmdir, write};
 
 /// So many losses use up a first range.
 const LOSSES: u32 = 16;
@@ -21,8 +20,7 @@ struct Old {
 
 impl Old {
     fn at(level: u32) -> Self {
-        let mut host = Host::with(FileSystem { founders: 1, ..FileSystem::new(1 << 40, 1 << 20) })
-            .at_level(level);
+        let mut host = Host::new().at_level(level);
         let top = host.make(mkdir(ROOT, "top", 0o755)).ino;
         Self { dir: host.make(mkdir(top, "dir", 0o755)).ino, top, host }
     }
@@ -37,9 +35,7 @@ impl Old {
 
     /// Ends the delegation as after a loss, which leaves out numbers.
     fn lose(&mut self) {
-        let returned = vec![Ino(self.top.0 + 1)];
-        let log = Operation::Log { first: 0, entries: Vec::new(), returned, data: Bytes::new() };
-        self.host.order(log).unwrap();
+        self.host.order(give_back(&[Ino(self.top.0 + 1)])).unwrap();
     }
 
     fn waste(&mut self, losses: u32) {
@@ -54,7 +50,7 @@ impl Old {
     }
 
     fn rise(&mut self) {
-        self.host.order_as(ReplicaId(0).as_client(), &Operation::ReportLevel { level: LEVEL });
+        self.host.report_level(LEVEL);
     }
 
     fn restore(&mut self) {

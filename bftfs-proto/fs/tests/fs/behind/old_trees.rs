@@ -3,14 +3,15 @@
 use std::collections::BTreeSet;
 
 use bftfs_fs::history::HistoryChange;
-use bftfs_fs::{Errno, FileSystem, Ino, LEVEL, Operation, ROOT, RenameMode, Response, Rule};
+use bftfs_fs::{Errno, Ino, LEVEL, Operation, ROOT, RenameMode, Response, Rule};
 use bftfs_proto::service::Service as _;
-use bftfs_proto::types::{ClientId, Object, ReplicaId, SessionId};
-use bytes::Bytes;
+use bftfs_proto::types::{ClientId, Object, SessionId};
 
 use super::answers::set_rule;
 use super::{SECOND, World};
-use crate::harness::{ADMIN, Host, create, errno, lookup, mkdir, rename, rmdir, unlink, write};
+use crate::harness::{
+    ADMIN, Host, create, errno, give_back, lookup, mkdir, rename, rmdir, unlink, write,
+};
 
 const NUMBERS: u64 = 1 << 20;
 /// The numbers that a holder may have used unseen.
@@ -18,9 +19,7 @@ const UNSENT: u64 = 1 << 16;
 
 /// Two mounts, and a tree with a directory and a file in that.
 fn planted(level: u32) -> (World, [Ino; 3]) {
-    let plain = FileSystem::new(1 << 40, 1 << 20);
-    let mut host = Host::with(FileSystem { administrators: vec![ADMIN], founders: 1, ..plain })
-        .at_level(level);
+    let mut host = Host::administered().at_level(level);
     let top = host.make(mkdir(ROOT, "top", 0o755)).ino;
     let dir = host.make(mkdir(top, "dir", 0o755)).ino;
     let file = host.make(create(dir, "database", 0o644)).ino;
@@ -40,13 +39,8 @@ fn waste(host: &mut Host, top: Ino, grant: fn(Ino) -> Operation, numbers: u64) {
     host.session = SessionId(9);
     for _ in 0..numbers / UNSENT {
         host.order(grant(top)).unwrap();
-        let (entries, returned) = (Vec::new(), vec![Ino(top.0 + 1)]);
-        host.order(Operation::Log { first: 0, entries, returned, data: Bytes::new() }).unwrap();
+        host.order(give_back(&[Ino(top.0 + 1)])).unwrap();
     }
-}
-
-fn rise(host: &mut Host) {
-    host.order_as(ReplicaId(0).as_client(), &Operation::ReportLevel { level: LEVEL });
 }
 
 /// The first mount commits with a journal until that is delegated. Returns the journals.
@@ -104,7 +98,7 @@ fn a_tree_that_was_used_up_at_level_2_is_delegated_again() {
             host.order(rename((ROOT, "dir"), (top, "dir"), RenameMode::Replace)).unwrap();
         }
         assert_eq!(errno(host.order(first_range(top))), Errno::EOPNOTSUPP);
-        rise(host);
+        host.report_level(LEVEL);
         let empties_caches = ["first", "second"].map(|name| {
             host.make(create(dir, name, 0o644));
             host.tree.objects().changed.contains(&Object::ALL.0)
@@ -119,7 +113,7 @@ fn a_tree_that_was_used_up_at_level_2_is_delegated_again() {
 fn no_retained_file_gets_a_home() {
     // At level 1 a directory has no range, so the next numbers are anybody's.
     let (World { mut host, .. }, [top, dir, _]) = planted(1);
-    rise(&mut host);
+    host.report_level(LEVEL);
     let retain = HistoryChange::Retain { name: "audit".into(), period_secs: 60, owner: None };
     host.order_as(ADMIN, &Operation::ChangeHistory(retain));
     let audit = host.make(lookup(ROOT, "audit")).ino;

@@ -1,17 +1,18 @@
 //! Where two mechanisms of write-behind meet.
 
 use bftfs_fs::{
-    COPY_BYTES_MAX, Call, DiskSpace, Errno, FileSystem, Ino, Lock, LockKind, Logged, Operation,
-    ROOT, RegisteredClient, RenameMode, Response, Rule, Touch, decode_outcome, wanted_delegations,
+    COPY_BYTES_MAX, DiskSpace, Errno, FileSystem, Ino, Lock, LockKind, Operation, ROOT, RenameMode,
+    Response, Rule, Touch, decode_outcome, wanted_delegations,
 };
 use bftfs_proto::service::Service as _;
-use bftfs_proto::types::{ClientId, ReplicaId, SessionId, Wall};
+use bftfs_proto::types::{ClientId, ReplicaId, SessionId};
 use bytes::Bytes;
 
+use super::answers::set_rule;
 use super::flushes::Scene;
 use super::{SECOND, World};
 use crate::harness::{
-    ADMIN, Host, acl_bytes, attributes, create, errno, lookup, mkdir, name, rename, root, setxattr,
+    ADMIN, Host, attributes, create, encode, errno, give_back, lookup, mkdir, name, rename,
     unlink_kept, user, write,
 };
 
@@ -21,23 +22,9 @@ const ROOM_BYTES: u64 = 64 << 20;
 const CHARGE_BYTES: u64 = 1 << 10;
 const OTHER: SessionId = SessionId(9);
 
-fn encode(operation: &Operation) -> Bytes {
-    Call { credentials: root(), operation: operation.clone() }.encode()
-}
-
 fn risen(mut host: Host) -> Host {
     host.service.begin_at_level(&mut host.tree, bftfs_fs::LEVEL);
     host
-}
-
-/// A file system with an administrator.
-fn administered() -> Host {
-    Host::with(FileSystem { administrators: vec![ADMIN], ..Host::new().service })
-}
-
-fn narrow(host: &mut Host, rule: Rule) {
-    let record = RegisteredClient { rule: Some(rule), ..RegisteredClient::default() };
-    host.order_as(ADMIN, &Operation::SetClient { client: ClientId(1), record });
 }
 
 fn set_quota(host: &mut Host, bytes: Option<u64>, inodes: Option<u64>) {
@@ -52,24 +39,8 @@ fn report_low_disk(host: &mut Host) {
 
 /// Makes a delegated directory, and returns it with the number of its first file.
 fn delegate(host: &mut Host) -> (Ino, Ino) {
-    match host.order(Operation::MkdirDelegated { parent: ROOT, name: name("top"), mode: 0o755 }) {
-        Ok(Response::Delegated { attributes, .. }) => (attributes.ino, Ino(attributes.ino.0 + 1)),
-        other => panic!("{other:?}"),
-    }
-}
-
-/// Sends the first changes of a session in logs. Returns how many are refused.
-fn replay(host: &mut Host, changes: &[Operation]) -> Result<u32, Errno> {
-    let (mut first, mut all_refused) = (0, 0);
-    while first < changes.len() {
-        let calls: Vec<Bytes> = changes[first..].iter().take(400).map(encode).collect();
-        let logged = |call: &Bytes| Logged { time: Wall(0), bytes: call.len().try_into().unwrap() };
-        let (entries, data) = (calls.iter().map(logged).collect(), calls.concat().into());
-        let log = Operation::Log { first: first as u64, entries, returned: Vec::new(), data };
-        let Response::Replayed { executed, refused, .. } = host.order(log)? else { panic!() };
-        (first, all_refused) = (executed.try_into().unwrap(), all_refused + refused);
-    }
-    Ok(all_refused)
+    let top = host.delegate("top");
+    (top, Ino(top.0 + 1))
 }
 
 /// Copies of an empty file that take just so many bytes of a budget, and store none.
@@ -77,7 +48,7 @@ fn spend(ino: Ino, mut bytes: u64) -> Vec<Operation> {
     let touch = Touch::Never;
     let copy =
         |length| Operation::Copy { ino, offset: 0, target: ino, target_offset: 0, length, touch };
-    let fixed = CHARGE_BYTES + encode(&copy(COPY_BYTES_MAX)).len() as u64;
+    let fixed = CHARGE_BYTES + encode(copy(COPY_BYTES_MAX)).len() as u64;
     let mut copies = Vec::new();
     while bytes > 0 {
         let length = (bytes - fixed).min(COPY_BYTES_MAX);
@@ -94,7 +65,7 @@ fn long() -> String {
 
 #[test]
 fn a_whiteout_at_the_end_of_the_room_stops_no_replica() {
-    let mut host = administered();
+    let mut host = Host::administered();
     let (top, file) = delegate(&mut host);
     set_quota(&mut host, Some(0), Some(0));
     let made = create(top, &long(), 0o644);
@@ -102,7 +73,7 @@ fn a_whiteout_at_the_end_of_the_room_stops_no_replica() {
     let taken = 8 << 10;
     let moved = rename((top, &long()), (top, "b"), RenameMode::Whiteout);
     let spent = spend(file, ROOM_BYTES - taken - (CHARGE_BYTES + 140));
-    let refused = replay(&mut host, &[vec![made], spent, vec![moved]].concat());
+    let refused = host.replay(&[vec![made], spent, vec![moved]].concat());
     assert!(matches!(refused, Ok(0 | 1)), "{refused:?}");
 }
 
@@ -119,19 +90,6 @@ fn a_whiteout_at_the_end_of_the_budget_stops_no_mount() {
     let moved = scene.world.begin(0, rename((top, &long()), (top, "b"), RenameMode::Whiteout));
     scene.serve();
     assert_eq!(scene.result(moved), Some(Ok(Response::Removed { kept: None })));
-}
-
-#[test]
-fn a_whiteout_whose_acl_exceeds_the_quota_stops_no_replica() {
-    let mut host = administered();
-    host.make(create(ROOT, "a", 0o644));
-    let none = u32::MAX;
-    let acl = acl_bytes(&[(1, 7, none), (2, 7, 5), (4, 7, none), (16, 7, none), (32, 7, none)]);
-    host.root(setxattr(ROOT, "system.posix_acl_default", acl)).unwrap();
-    let used = host.statistics().used_bytes;
-    set_quota(&mut host, Some(used + 65), None);
-    let moved = host.order(rename((ROOT, "a"), (ROOT, "b"), RenameMode::Whiteout));
-    assert_eq!(moved, Err(Errno::ENOSPC));
 }
 
 #[test]
@@ -188,18 +146,18 @@ fn a_holder_cannot_raise_the_quota() {
     const INODES: u64 = 8200;
     let mut host = Host::with(FileSystem::new(1 << 40, INODES));
     host.checked = false;
-    let (top, _) = delegate(&mut host);
+    let top = host.delegate("top");
     let files: Vec<_> = (0..INODES + 300).map(|at| create(top, &format!("{at}"), 0o644)).collect();
-    replay(&mut host, &files).unwrap();
+    host.replay(&files).unwrap();
     assert_eq!(host.statistics().capacity_inodes, INODES);
 }
 
 #[test]
 fn a_log_keeps_no_file_outside_of_its_delegation_for_a_confined_client() {
-    let mut host = administered();
+    let mut host = Host::administered();
     let inside = host.make(mkdir(ROOT, "inside", 0o755)).ino;
-    let (top, _) = delegate(&mut host);
-    narrow(&mut host, Rule { subtree: Some(inside), ..Rule::default() });
+    let top = host.delegate("top");
+    set_rule(&mut host, ClientId(1), Rule { subtree: Some(inside), ..Rule::default() });
     (host.client, host.session) = (ClientId(2), OTHER);
     let ino = host.make(create(ROOT, "outside", 0o600)).ino;
     host.root(write(ino, 0, "private")).unwrap();
@@ -207,19 +165,19 @@ fn a_log_keeps_no_file_outside_of_its_delegation_for_a_confined_client() {
     (host.client, host.session) = (ClientId(1), SessionId(1));
     let read = Operation::Read { ino, offset: 0, length: 9, touch: Touch::Never };
     assert_eq!(host.order(read.clone()), Err(Errno::ESTALE));
-    replay(&mut host, &[Operation::Hold { inos: vec![top, ino] }]).unwrap();
+    host.replay(&[Operation::Hold { inos: vec![top, ino] }]).unwrap();
     assert_eq!(host.order(read), Err(Errno::ESTALE));
 }
 
 #[test]
 fn a_rule_that_was_narrowed_at_level_1_still_holds_at_level_2() {
-    let mut host = administered().at_level(1);
-    let (top, _) = delegate(&mut host);
-    narrow(&mut host, Rule { read_only: true, ..Rule::default() });
+    let mut host = Host::administered().at_level(1);
+    let top = host.delegate("top");
+    set_rule(&mut host, ClientId(1), Rule { read_only: true, ..Rule::default() });
     let changes = [create(top, "file", 0o4755)];
-    assert_eq!(replay(&mut host, &changes), Err(Errno::EROFS));
+    assert_eq!(host.replay(&changes), Err(Errno::EROFS));
     let mut host = risen(host);
-    let is_executed = replay(&mut host, &changes) == Ok(0);
+    let is_executed = host.replay(&changes) == Ok(0);
     let is_reclaimed_soon = wanted_delegations(&host.tree).count() == 1;
     assert!(!is_executed || is_reclaimed_soon);
 }
@@ -233,7 +191,7 @@ fn sparse_writes_of_a_released_mount_that_level_1_accepts_are_accepted_at_level_
         report_low_disk(&mut host);
         let writes = (1..2100).map(|block| write(file, (block << 15) - 1, "x"));
         let changes: Vec<_> = [create(top, "file", 0o644)].into_iter().chain(writes).collect();
-        replay(&mut host, &changes)
+        host.replay(&changes)
     });
     assert_eq!(refused, [Ok(0); 2]);
 }
@@ -243,7 +201,7 @@ fn level_1_answers_a_read_of_level_2_as_a_program_that_cannot_decode_it() {
     let host = Host::new().at_level(1);
     let lock = Lock { start: 0, end: 0, kind: LockKind::Write, owner: 1, pid: 1 };
     let calls = [
-        encode(&Operation::GetLockOf { ino: ROOT, lock, class: bftfs_fs::LockClass::Fcntl }),
+        encode(Operation::GetLockOf { ino: ROOT, lock, class: bftfs_fs::LockClass::Fcntl }),
         vec![0xff; 9].into(),
     ];
     let [known, unknown] = calls.map(|call| {
@@ -293,20 +251,19 @@ fn a_holder_moves_no_directory_into_the_delegated_one_that_lies_within_it() {
 /// Mounts of release da18de4 log that.
 #[test]
 fn a_log_may_move_a_directory_back_below_the_delegated_one() {
-    let mut host = administered().at_level(1);
+    let mut host = Host::administered().at_level(1);
     let older = host.make(mkdir(ROOT, "older", 0o755)).ino;
     let mut host = risen(host);
     let make = Operation::MkdirDelegated { parent: older, name: name("top"), mode: 0o755 };
     let Ok(Response::Delegated { attributes, .. }) = host.order(make) else { panic!() };
     let (top, outer) = (attributes.ino, Ino(attributes.ino.0 + 1));
     let mut changes = vec![mkdir(top, "outer", 0o755), mkdir(outer, "in", 0o755)];
-    assert_eq!(replay(&mut host, &changes), Ok(0));
-    let (entries, data) = (Vec::new(), Bytes::new());
-    host.order(Operation::Log { first: 0, entries, returned: vec![top], data }).unwrap();
+    assert_eq!(host.replay(&changes), Ok(0));
+    host.order(give_back(&[top])).unwrap();
     host.order(rename((top, "outer"), (ROOT, "outer"), RenameMode::Replace)).unwrap();
     host.order(Operation::Delegate { ino: top }).unwrap();
     changes.push(rename((outer, "in"), (top, "in"), RenameMode::Replace));
-    assert_eq!(replay(&mut host, &changes), Ok(0));
+    assert_eq!(host.replay(&changes), Ok(0));
 }
 
 /// The replicas make a delegated directory, and take it back before the mount hears of it. The

@@ -1,7 +1,7 @@
 //! What an append-only directory refuses beyond other retained ones.
 
 use bftfs_fs::history::{HOLE_BYTES_MAX, RETENTION_XATTR};
-use bftfs_fs::{Allocation, Call, Errno, FileType, Ino, Operation, ROOT, Touch};
+use bftfs_fs::{Allocation, Errno, FileType, Ino, Operation, ROOT, Touch};
 use bftfs_proto::service::{Context, Service as _};
 use bftfs_proto::types::{Object, Seq, SessionId, Wall};
 
@@ -15,7 +15,7 @@ fn file(host: &mut Host, parent: Ino, at: &str, mode: u32) -> Ino {
 /// The objects under which a mount may cache the answer. `None` if it has to be ordered.
 fn objects(host: &Host, operation: Operation) -> Option<Vec<u64>> {
     host.tree.objects();
-    host.query(&Call { credentials: root(), operation }.encode()).map(|_| host.tree.objects().read)
+    host.query(&encode(operation)).map(|_| host.tree.objects().read)
 }
 
 #[test]
@@ -105,7 +105,7 @@ fn the_rise_to_level_4_empties_the_caches_and_gives_changed_answers_a_new_versio
         let (client, session, time) = (host.client, host.session, Wall(host.time));
         let context = Context { client, session, time, seq: Seq(0) };
         [open(ino, 6), getxattr(ino, RETENTION_XATTR)].map(|operation| {
-            let call = Call { credentials: root(), operation }.encode();
+            let call = encode(operation);
             host.service.query(&host.tree, &context, &call).unwrap().version
         })
     };

@@ -97,7 +97,7 @@ fn runs_begin_with_level_4_and_anew_with_each_key_and_minute() {
     let log = host.ino(create(top, "log", 0o644));
     host.must(write(log, 0, "old"));
     assert!(!host.has_keys(RUNS));
-    (0..4).for_each(|id| host.order_as(replica(id), &Operation::ReportLevel { level: 4 }));
+    host.report_level(4);
     host.must(write(log, 3, "a"));
     let key = (2..).map(|byte| PublicKey([byte; 32])).find(PublicKey::is_sound);
     let record = RegisteredClient { name: "east".into(), key, rule: Some(Rule::default()) };
@@ -178,7 +178,7 @@ fn from_level_5_a_run_costs_no_more_in_a_snapshot() {
         host.kept_bytes() - before
     };
     assert_eq!(growth(&mut host, 2..12), 10 * (64 + 17));
-    (0..4).for_each(|id| host.order_as(replica(id), &Operation::ReportLevel { level: 5 }));
+    host.report_level(5);
     assert_eq!(growth(&mut host, 12..22), 0);
     host.order_as(ADMIN, &erase("a/log", log));
     host.sweep();

@@ -1,6 +1,6 @@
 //! A replica that sends only the digest of a read, of a live file or of a snapshot.
 
-use bftfs_fs::{Call, FileSystem, Ino, Operation, ROOT, Touch, encode_outcome};
+use bftfs_fs::{FileSystem, Ino, Operation, ROOT, Touch, encode_outcome};
 use bftfs_proto::message::Answer;
 use bftfs_proto::service::{Reading, Service as _};
 use bftfs_proto::types::Object;
@@ -9,13 +9,12 @@ use bftfs_state_memory::Memory;
 use fastrand::Rng;
 
 use super::rig::*;
-use crate::harness::{ADMIN, Host, create, mkdir, root, truncate, write};
+use crate::harness::{ADMIN, Host, create, encode, mkdir, truncate, write};
 
 /// A file system in this empty tree, and a file that a confined client sees, too.
 fn with_a_file(tree: Tree) -> (Host, Ino) {
     let mut host = Host { tree, ..unchecked() };
-    host.service.genesis(&mut host.tree);
-    host.service.begin_at_level(&mut host.tree, bftfs_fs::LEVEL);
+    host.begin(bftfs_fs::LEVEL);
     let top = host.ino(mkdir(ROOT, "d", 0o777));
     let ino = host.ino(create(top, "f", 0o666));
     host.order_as(ADMIN, &confine(top));
@@ -25,7 +24,7 @@ fn with_a_file(tree: Tree) -> (Host, Ino) {
 
 /// The answer to a fast read, with the objects that a lease covers, and its steps.
 fn ask(host: &Host, operation: &Operation, is_replier: bool) -> Option<(Answer, u64)> {
-    let call = Call { credentials: root(), operation: operation.clone() }.encode();
+    let call = encode(operation.clone());
     let query = if is_replier { FileSystem::query } else { FileSystem::query_digest };
     let began = host.tree.steps();
     host.tree.objects();

@@ -1,6 +1,6 @@
 //! Where snapshots and retention meet other mechanisms.
 
-use bftfs_fs::{Call, Errno, Ino, Operation, ROOT, Response, Sought, check, wanted_delegations};
+use bftfs_fs::{Errno, Ino, Operation, ROOT, Response, Sought, check, wanted_delegations};
 use bftfs_proto::types::SessionId;
 
 use super::rig::*;
@@ -20,8 +20,7 @@ fn key(table: &[u8], number: u64, rest: &[u8]) -> Vec<u8> {
 fn a_scheduled_snapshot_of_a_full_file_system_recalls_no_delegation() {
     let mut host = unchecked();
     host.order_as(ADMIN, &capacity(65 << 20, u64::MAX));
-    let held = host.order(Operation::MkdirDelegated { parent: ROOT, name: name("d"), mode: 0o755 });
-    assert!(matches!(held, Ok(Response::Delegated { .. })));
+    host.delegate("d");
     host.session = SessionId(2);
     let ino = sparse(&mut host);
     host.order(scatter(ino, 0..16_000, 1)).unwrap();
@@ -183,7 +182,7 @@ fn an_archive_with_countless_schedules_is_refused() {
 fn below_level_3_a_read_of_a_snapshot_takes_the_steps_of_an_unknown_operation() {
     let mut host = host_at(2);
     let operation = Operation::Getattr { ino: ROOT }.at(1).unwrap();
-    let known = Call { credentials: root(), operation }.encode().to_vec();
+    let known = encode(operation).to_vec();
     let mut unknown = known.clone();
     unknown[3] = 0x7f;
     let [known, unknown] = [known, unknown].map(|call| {
@@ -202,7 +201,7 @@ fn a_refusal_that_changes_with_the_level_gets_another_version() {
     host.order_as(ADMIN, &confine(ROOT));
     host.client = GUEST;
     assert_eq!(ask(&host), [Errno::EOPNOTSUPP; 2].map(Err));
-    (0..4).for_each(|id| host.order_as(replica(id), &Operation::ReportLevel { level: 3 }));
+    host.report_level(3);
     assert_eq!(ask(&host), [Errno::EPERM; 2].map(Err));
 }
 
@@ -213,6 +212,6 @@ fn a_new_read_in_a_snapshot_waits_for_its_own_level() {
     let (snapshot, new) = (host.take(), Operation::Getattr { ino: ROOT });
     let unknown = host.answer(&root(), Operation::At { snapshot, read: vec![0xff].into() });
     assert_eq!(host.at(snapshot, new.clone()), unknown);
-    (0..4).for_each(|id| host.order_as(replica(id), &Operation::ReportLevel { level: 4 }));
+    host.report_level(4);
     host.at(snapshot, new).unwrap();
 }

@@ -1,20 +1,22 @@
-//! A file system of level 3 with two administrators, and short functions for its history.
+//! A file system with two administrators, and short functions for its history.
 
 use std::ops::Range;
 
 use bftfs_fs::history::{FOR_EVER, HistoryChange, RETENTION_XATTR, history};
 use bftfs_fs::{
-    Call, Credentials, Errno, FileSystem, Ino, LEVEL, Logged, OPERATION_STEPS_MAX, Operation,
-    Outcome, ROOT, RegisteredClient, Response, Rule, Touch, decode_outcome,
+    Call, Credentials, Errno, FileSystem, Ino, LEVEL, OPERATION_STEPS_MAX, Operation, Outcome,
+    ROOT, Response, Touch, decode_outcome,
 };
 use bftfs_proto::Tree;
-use bftfs_proto::types::{ClientId, ReplicaId, Wall};
+use bftfs_proto::types::{ClientId, ReplicaId};
 
-use crate::harness::{ADMIN, Host, attributes, create, getxattr, lookup, name, root, truncate};
+use crate::harness::{
+    ADMIN, Host, attributes, create, getxattr, logged, lookup, name, root, truncate,
+};
+pub(super) use crate::harness::{GUEST, confine, give_back};
 
 /// The second administrator.
 pub(super) const DEPUTY: ClientId = ClientId(10);
-pub(super) const GUEST: ClientId = ClientId(2);
 pub(super) const DONE: Outcome = Ok(Response::Done);
 pub(super) const REPORT: Operation = Operation::ReportHistory { is_disk_short: false };
 
@@ -177,9 +179,7 @@ impl Host {
         let Ok(Response::Replayed { executed: first, .. }) = self.order(give_back(&[])) else {
             return false;
         };
-        let data = Call { credentials: root(), operation }.encode();
-        let entries = vec![Logged { time: Wall(self.time), bytes: data.len().try_into().unwrap() }];
-        let outcome = self.order(Operation::Log { first, entries, returned: vec![], data });
+        let outcome = self.order(logged(first, self.time, &[operation]));
         matches!(outcome, Ok(Response::Replayed { executed, refused: 0, .. }) if executed > first)
     }
 }
@@ -235,12 +235,6 @@ pub(super) fn open(ino: Ino, mask: u8) -> Operation {
     Operation::Open { ino, mask, truncate: false }
 }
 
-pub(super) fn confine(top: Ino) -> Operation {
-    let rule = Some(Rule { subtree: Some(top), ..Rule::default() });
-    let record = RegisteredClient { rule, ..RegisteredClient::default() };
-    Operation::SetClient { client: GUEST, record }
-}
-
 pub(super) fn capacity(bytes: u64, memory_bytes: u64) -> Operation {
     let (bytes, memory_bytes) = (Some(bytes), Some(memory_bytes));
     Operation::SetCapacity { bytes, inodes: Some(1 << 20), memory_bytes }
@@ -248,10 +242,6 @@ pub(super) fn capacity(bytes: u64, memory_bytes: u64) -> Operation {
 
 pub(super) fn redelegate(ino: Ino) -> Operation {
     Operation::Redelegate { ino, files_max: u64::MAX }
-}
-
-pub(super) fn give_back(tops: &[Ino]) -> Operation {
-    Operation::Log { first: 0, entries: vec![], returned: tops.into(), data: bytes::Bytes::new() }
 }
 
 pub(super) fn read(ino: Ino, offset: u64, length: u32) -> Operation {

@@ -1,7 +1,6 @@
 //! A holder cannot hide a change between two snapshots by the times in its log.
 
-use bftfs_fs::{Call, Ino, Logged, Operation, ROOT, Response, Time};
-use bftfs_proto::types::Wall;
+use bftfs_fs::{Ino, Operation, ROOT, Response, Time};
 
 use super::rig::*;
 use crate::harness::*;
@@ -14,9 +13,7 @@ fn ctimes(level: u32, mut claim: impl FnMut(u64) -> u64) -> Vec<Time> {
     host.must(redelegate(home));
     let granted = host.time;
     let change = |first| {
-        let data = Call { credentials: root(), operation: write(ino, 0, "x") }.encode();
-        let entry = Logged { time: Wall(claim(granted)), bytes: data.len().try_into().unwrap() };
-        let log = Operation::Log { first, entries: vec![entry], returned: vec![], data };
+        let log = logged(first, claim(granted), &[write(ino, 0, "x")]);
         assert!(matches!(host.order(log), Ok(Response::Replayed { refused: 0, .. })));
         let snapshot = host.take();
         attributes(host.at(snapshot, Operation::Getattr { ino })).ctime
@@ -40,11 +37,9 @@ fn a_delegation_from_level_3_hides_no_change_between_snapshots_of_level_4() {
     let ino = host.ino(create(home, "f", 0o644));
     host.must(redelegate(home));
     let [old, new] = [(0, "x"), (1, "y")].map(|(first, text)| {
-        let data = Call { credentials: root(), operation: write(ino, 0, text) }.encode();
-        let entry = Logged { time: Wall(0), bytes: data.len().try_into().unwrap() };
-        let log = Operation::Log { first, entries: vec![entry], returned: vec![], data };
+        let log = logged(first, 0, &[write(ino, 0, text)]);
         assert!(matches!(host.order(log), Ok(Response::Replayed { refused: 0, .. })));
-        (0..4).for_each(|id| host.order_as(replica(id), &Operation::ReportLevel { level: 4 }));
+        host.report_level(4);
         let snapshot = host.take();
         attributes(host.at(snapshot, Operation::Getattr { ino }))
     });
