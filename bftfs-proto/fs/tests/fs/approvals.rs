@@ -69,7 +69,12 @@ pub(crate) fn revoke(id: u32) -> Operation {
 
 #[test]
 fn a_thief_of_one_key_changes_neither_replicas_nor_administrators() {
-    let mut host = host_at(3, 3, 2);
+    a_thief_changes_nothing(3);
+    a_thief_changes_nothing(LEVEL);
+}
+
+fn a_thief_changes_nothing(level: u32) {
+    let mut host = host_at(level, 3, 2);
     let thief = 3;
     for change in [
         replace(0, 10),
@@ -81,6 +86,10 @@ fn a_thief_of_one_key_changes_neither_replicas_nor_administrators() {
         Operation::SetApprovals { needed: 1 },
         Operation::SetApprovals { needed: 3 },
     ] {
+        // From level 4 on, a request does not replace the last one.
+        if level >= 4 {
+            drop(ask(&mut host, thief, &Operation::Withdraw));
+        }
         for _ in 0..2 {
             assert_eq!(ask(&mut host, thief, &change), requested(1, 2), "{change:?}");
         }

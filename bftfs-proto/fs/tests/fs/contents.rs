@@ -4,13 +4,12 @@ use bftfs_fs::{
     Call, Errno, FileSystem, Ino, Operation, ROOT, Response, SetAttributes, SetTime, Time, Touch,
 };
 use bftfs_proto::Tree;
-use bftfs_proto::service::Service as _;
 use bftfs_state_memory::Memory;
 use bytes::Bytes;
 
 use super::harness::{
-    Host, attributes, create, errno, link, mkdir, root, setattr, symlink, truncate, unlink, user,
-    write,
+    Host, attributes, create, encode, errno, link, mkdir, root, setattr, symlink, truncate, unlink,
+    user, write,
 };
 
 #[test]
@@ -65,7 +64,7 @@ fn a_damaged_block_is_reported_missing_without_a_panic() {
     let memory = Memory::new();
     let mut host = Host::new();
     host.tree = Tree::over(memory.clone());
-    host.service.genesis(&mut host.tree);
+    host.begin(bftfs_fs::LEVEL);
     let ino = host.make(create(ROOT, "a", 0o644)).ino;
     host.make(write(ino, 0, vec![1; 98_304]));
     host.tree.seal();
@@ -76,7 +75,7 @@ fn a_damaged_block_is_reported_missing_without_a_panic() {
         memory.damage(digest);
         let read = Operation::Read { ino, offset: 0, length: 98_304, touch: Touch::Never };
         let mut host = Host { tree: host.tree.clone(), checked: false, ..Host::new() };
-        host.execute(&Call { credentials: root(), operation: read }.encode());
+        host.execute(&encode(read));
         assert_eq!(host.tree.missed(), Some(digest));
     }
 }

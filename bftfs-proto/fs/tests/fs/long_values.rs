@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bftfs_fs::{
-    Errno, FILE_LOCKS_MAX, FileSystem, IdRange, Lock, LockKind, Operation, RANGES_MAX, ROOT,
+    Errno, FILE_LOCKS_MAX, FileSystem, IdRange, LEVEL, Lock, LockKind, Operation, RANGES_MAX, ROOT,
     RegisteredClient, Rule, SESSION_WAITS_MAX, Touch, approvals, check, open_checked,
     voting_report,
 };
@@ -30,13 +30,13 @@ const REPLICAS: u8 = 23;
 const APPROVALS: u8 = 24;
 
 /// A file system as a replica has it, with 16 administrators.
-fn stored(founders: usize) -> (Host, Arc<Memory>) {
+fn stored(level: u32, founders: usize) -> (Host, Arc<Memory>) {
     let (administrators, memory) = ((1..=16).map(ClientId).collect(), Memory::new());
     let plain = FileSystem::new(1 << 40, 1 << 20);
     let mut host = Host::with(FileSystem { founders, administrators, ..plain });
     host.tree = Tree::over(memory.clone());
     host.tree.keep_in_memory(host.service.resident()).expect("it is empty");
-    host.service.genesis(&mut host.tree);
+    host.begin(level);
     host.checked = false;
     (host, memory)
 }
@@ -59,8 +59,8 @@ fn replace(host: &mut Host, turn: usize) {
     let address = SocketAddr::from(([0xffff; 8], u16::MAX - place));
     let (replica, key, former) = (ReplicaId(place.into()), key(turn + n), key(turn));
     host.order_as(ClientId(1), &Operation::SetReplica { replica, key, address, former });
-    host.order_as(replica.as_client(), &Operation::ReportVoting);
     host.seq.0 += 1 << 40;
+    host.order_as(replica.as_client(), &Operation::ReportVoting);
 }
 
 /// Seals the tree, opens it again as a replica does, and checks it. Returns the blocks of its long
@@ -80,8 +80,9 @@ fn tables(long: &[(u8, Digest)]) -> BTreeSet<u8> {
 #[test]
 fn long_records_of_the_administration_are_never_missing() {
     let most = (REPLICAS_MAX, REPLICAS_MAX * (FORMER_KEYS_MAX + 2), approvals::REQUESTS_MAX);
-    for (replicas, changes, requests) in [(4, 9, 2), most] {
-        let (mut host, memory) = stored(replicas);
+    // Below level 4, all requests are in one record.
+    for (level, (replicas, changes, requests)) in [(3, (4, 9, 2)), (3, most), (LEVEL, most)] {
+        let (mut host, memory) = stored(level, replicas);
         (0..changes).for_each(|turn| replace(&mut host, turn));
         let (client, record) = (ClientId(99), longest_client(99));
         host.order_as(ClientId(1), &Operation::SetClient { client, record });
@@ -93,7 +94,8 @@ fn long_records_of_the_administration_are_never_missing() {
         let mut running = host.tree.clone();
         running.seal();
         let long = reopen(&mut host, &memory);
-        assert_eq!(tables(&long), [REPLICAS, APPROVALS].into(), "a client always fits its page");
+        let expected = [REPLICAS].into_iter().chain((level < 4).then_some(APPROVALS)).collect();
+        assert_eq!(tables(&long), expected, "a client always fits its page");
 
         let root = host.tree.seal().root;
         for (_, digest) in long {
@@ -124,7 +126,7 @@ fn long_records_of_the_administration_are_never_missing() {
 #[test]
 fn a_missing_value_is_an_error_and_not_empty() {
     for [contents, target, attribute] in [[513; 3], [32 << 10, 4095, 64 << 10]] {
-        let (mut host, memory) = stored(4);
+        let (mut host, memory) = stored(LEVEL, 4);
         let ino = host.make(create(ROOT, "f", 0o644)).ino;
         let other = host.make(create(ROOT, "g", 0o644)).ino;
         host.make(write(ino, 0, vec![1; contents]));
@@ -157,7 +159,7 @@ fn a_missing_value_is_an_error_and_not_empty() {
 #[test]
 fn long_acls_are_read_from_their_blocks_and_long_locks_stay_in_memory() {
     for (users, waits) in [(64, 300), (507, SESSION_WAITS_MAX.min(FILE_LOCKS_MAX - 1))] {
-        let (mut host, memory) = stored(4);
+        let (mut host, memory) = stored(LEVEL, 4);
         let users = (1..=users).map(|uid| (2, 7, uid));
         let rest = [(4, 5, 0), (16, 7, 0), (32, 5, 0)];
         let acl: Vec<_> = [(1, 7, 0)].into_iter().chain(users).chain(rest).collect();
@@ -191,7 +193,7 @@ fn long_acls_are_read_from_their_blocks_and_long_locks_stay_in_memory() {
 /// A replica discards a batch that has missed a value only at its end.
 #[test]
 fn a_batch_goes_on_after_changing_a_missing_block() {
-    let (mut host, memory) = stored(4);
+    let (mut host, memory) = stored(LEVEL, 4);
     let ino = host.make(create(ROOT, "f", 0o644)).ino;
     host.make(write(ino, 0, vec![1; 30_000]));
     let long = reopen(&mut host, &memory);
