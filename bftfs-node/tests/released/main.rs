@@ -8,6 +8,7 @@ mod encodings;
 mod library;
 mod player;
 mod recorder;
+mod settings;
 mod stream;
 mod text;
 

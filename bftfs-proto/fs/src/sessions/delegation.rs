@@ -536,3 +536,24 @@ pub fn new_top(attributes: &Attributes, parent: Ino) -> Inode {
         btime,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use bftfs_proto::service::Service as _;
+
+    use super::*;
+    use crate::FileSystem;
+
+    #[test]
+    fn from_level_2_a_replica_names_the_grant_that_it_reclaims() {
+        let (ino, since) = (Ino(2), Wall(7));
+        let reports = [1, 2].map(|level| {
+            let (service, mut tree) = (FileSystem::new(9, 9), Tree::new());
+            service.genesis(&mut tree);
+            service.begin_at_level(&mut tree, level);
+            Wanted { top: ino, session: SessionId(1), since }.report(&tree)
+        });
+        let named = Operation::ReclaimGrant { ino, since: since.into() };
+        assert_eq!(reports, [Operation::Reclaim { ino }, named]);
+    }
+}

@@ -21,6 +21,7 @@ mod long_values;
 mod lost;
 mod model;
 mod names;
+mod old_rules;
 mod pieces;
 mod ranges;
 mod replicas;
