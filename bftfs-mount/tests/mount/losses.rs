@@ -3,9 +3,8 @@
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::process::Command;
-use std::sync::mpsc;
 
-use bftfs_fs::{Call, Credentials, GROUPS_MAX, Ino, Operation, SetAttributes};
+use bftfs_fs::{GROUPS_MAX, Ino};
 use bftfs_mount::session::{Connection, Mode};
 use rustix::fs::{OFlags, fsync};
 use rustix::io::{Errno, pwrite};
@@ -66,25 +65,6 @@ fn nothing_changes_through_an_open_file_until_a_sync_has_told_its_loss() {
         CHANGES.into_iter().for_each(|(what, change)| change(&writer).expect(what));
         assert_eq!(fsync(&writer), Ok(()));
     }
-}
-
-#[test]
-fn a_connection_submits_a_change_only_if_its_caller_knows_of_all_losses() {
-    let Some((holder, file)) = Holder::new() else { return };
-    let ino = Ino(file.metadata().expect("fstat").ino());
-    let cut = |size, known| {
-        let set = SetAttributes { size: Some(size), ..SetAttributes::default() };
-        let operation = Operation::Setattr { ino, set, open: true };
-        let call = Call { credentials: Credentials::default(), operation };
-        let (sender, outcome) = mpsc::channel();
-        let done = move |result| drop(sender.send(result));
-        holder.behind.submit_unless_lost(call, (ino, |losses| losses == known), done);
-        outcome.recv().expect("an answer").expect("no failure").map(drop)
-    };
-    assert_eq!((cut(3, 0), holder.contents().len()), (Ok(()), 3));
-    holder.lose();
-    assert_eq!((cut(2, 0), holder.contents().len()), (Err(bftfs_fs::Errno::EIO), 4));
-    assert_eq!((cut(1, 1), holder.contents().len()), (Ok(()), 1));
 }
 
 #[test]

@@ -12,7 +12,7 @@ use bftfs_file_client::{
     AgreementClient, AnswerStore, BehindStatus, ClientHost, FileCall, FileClient, OpenId,
     ReadPolicy, Rescue,
 };
-use bftfs_fs::{Call, Errno, Ino, Outcome};
+use bftfs_fs::{Call, Ino, Outcome};
 use bftfs_net::Clock;
 use bftfs_net::clock::nanos;
 use bftfs_proto::client::{Client, ClientEvent, ClientInput, ClientOutput, Failure, How};
@@ -174,22 +174,6 @@ impl<A: AgreementClient + Send + ?Sized + 'static> Connection<A> {
     ) -> u64 {
         self.begin(done, |files, now, ticket, of| {
             files.submit(now, ticket, (call, how), of).map(Ok)
-        })
-    }
-
-    /// Submits a change if `may` agrees, which is given the [losses](FileClient::losses) of a file.
-    /// Otherwise the outcome is EIO. No loss comes between the two.
-    pub fn submit_unless_lost(
-        &self,
-        call: Call,
-        (ino, may): (Ino, impl FnOnce(u64) -> bool),
-        done: impl FnOnce(Result<Outcome, Failure>) + Send + 'static,
-    ) -> u64 {
-        self.begin(done, |files, now, ticket, cache| {
-            if !may(files.losses(ino)) {
-                return Some(Ok(Err(Errno::EIO)));
-            }
-            files.submit(now, ticket, (call, How::Ordered), cache).map(Ok)
         })
     }
 

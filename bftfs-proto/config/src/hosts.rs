@@ -128,18 +128,6 @@ impl FromStr for Place {
 }
 
 impl Place {
-    /// Reads a place that must name its port, because the replica may have any by now.
-    ///
-    /// # Errors
-    /// With an explanation, if it is no such place.
-    pub fn with_port(text: &str) -> Result<Self, String> {
-        let text = text.trim();
-        if text.parse::<SocketAddr>().is_err() && text.matches(':').count() != 1 {
-            return Err(format!("{text:?} is not IP:PORT or NAME:PORT"));
-        }
-        text.parse()
-    }
-
     /// What a person has to know who has given the name of a replica's new place.
     #[must_use]
     pub fn advice(&self, replica: ReplicaId) -> Option<String> {
@@ -179,9 +167,6 @@ mod tests {
             ("localhost:70000", "is no port"),
         ] {
             assert!(wrong.parse::<Place>().unwrap_err().contains(why), "{wrong}");
-        }
-        for (text, has_port) in [("[::1]:7", true), ("localhost:7", true), ("::1", false)] {
-            assert_eq!(Place::with_port(text).is_ok(), has_port, "{text}");
         }
     }
 
