@@ -34,7 +34,7 @@ pub(crate) struct ByzantineOptions {
     /// Start to misbehave at the first SIGUSR1, stop at the second, and so on
     #[arg(long = "byzantine-on-signal", requires = "role")]
     on_signal: bool,
-    /// Pretend to be the program of this level. fallocate(2) then needs the level after this build's
+    /// Pretend to be the program of this level. fallocate(2) then needs a future level
     #[arg(long)]
     level: Option<u32>,
 }
