@@ -2,6 +2,7 @@
 
 mod appends;
 mod atime;
+mod behind;
 mod closes;
 mod cold;
 mod cold_warnings;
@@ -9,6 +10,9 @@ mod compression;
 mod custody;
 mod custody_overlaps;
 mod dropping;
+#[expect(dead_code, reason = "the tests of the file service use the rest")]
+#[path = "../../../fs/tests/fs/harness.rs"]
+mod harness;
 mod input;
 mod late;
 mod locks;

@@ -1,11 +1,11 @@
-//! Where later ranges meet restores, moves, locks and large trees, and write-backs meet the log.
+//! Where later ranges meet restores, moves, locks and large trees.
 
-use bftfs_fs::{Call, Ino, LEVEL, Operation, Outcome, ROOT, RenameMode, Response};
+use bftfs_fs::{FileSystem, Ino, LEVEL, Operation, Outcome, ROOT, RenameMode, Response};
 use bftfs_proto::service::Service as _;
-use bftfs_proto::types::SessionId;
+use bftfs_proto::types::{ReplicaId, SessionId};
+use bytes::Bytes;
 
-use super::World;
-use crate::harness::{Host, create, give_back, mkdir, rename, rmdir, write};
+use crate::harness::{Host, create, mkdir, rename, rmdir};
 
 /// So many losses use up a first range.
 const LOSSES: u32 = 16;
@@ -20,7 +20,8 @@ struct Old {
 
 impl Old {
     fn at(level: u32) -> Self {
-        let mut host = Host::new().at_level(level);
+        let mut host = Host::with(FileSystem { founders: 1, ..FileSystem::new(1 << 40, 1 << 20) })
+            .at_level(level);
         let top = host.make(mkdir(ROOT, "top", 0o755)).ino;
         Self { dir: host.make(mkdir(top, "dir", 0o755)).ino, top, host }
     }
@@ -35,7 +36,9 @@ impl Old {
 
     /// Ends the delegation as after a loss, which leaves out numbers.
     fn lose(&mut self) {
-        self.host.order(give_back(&[Ino(self.top.0 + 1)])).unwrap();
+        let returned = vec![Ino(self.top.0 + 1)];
+        let log = Operation::Log { first: 0, entries: Vec::new(), returned, data: Bytes::new() };
+        self.host.order(log).unwrap();
     }
 
     fn waste(&mut self, losses: u32) {
@@ -50,7 +53,7 @@ impl Old {
     }
 
     fn rise(&mut self) {
-        self.host.report_level(LEVEL);
+        self.host.order_as(ReplicaId(0).as_client(), &Operation::ReportLevel { level: LEVEL });
     }
 
     fn restore(&mut self) {
@@ -140,24 +143,4 @@ fn an_old_tree_may_have_as_many_files_as_a_new_one() {
         old.host.order(create(parent, &at.to_string(), 0o644)).unwrap();
     }
     old.grant(old.top).unwrap();
-}
-
-#[test]
-fn the_runs_of_write_backs_do_not_cut_the_log() {
-    let mut world = World::new(1);
-    let top = world.make(0, mkdir(ROOT, "top", 0o755));
-    let ino = world.make(0, create(top, "mapped", 0o644));
-    // This also shows the mount that its link carries what follows.
-    world.root(0, write(ino, 0, vec![0; 400 << 10])).unwrap();
-    world.flush(0, ino).unwrap();
-    for byte in 1..=16 {
-        let (runs, data) = (vec![(1, 1); 1024], vec![byte; 1024].into());
-        world.root(0, Operation::WriteBack { ino, offset: 0, runs, data }).unwrap();
-    }
-    assert_eq!(world.unsent(0), 16);
-    world.unanswered = Some(Vec::new());
-    world.begin_flush(0, ino);
-    let first = Call::decode(&world.unanswered.unwrap()[0].1).unwrap();
-    let Operation::Log { entries, .. } = first.operation else { panic!("it is no log") };
-    assert_eq!(entries.len(), 16);
 }

@@ -224,3 +224,23 @@ fn a_log_is_executed_at_once_if_it_removes_contents_that_the_mount_has_not_copie
     }
     assert_eq!((scene.result(flush), sent), (DONE, 60));
 }
+
+#[test]
+fn the_runs_of_write_backs_do_not_cut_the_log() {
+    let mut world = World::new(1);
+    let top = world.make(0, mkdir(ROOT, "top", 0o755));
+    let ino = world.make(0, create(top, "mapped", 0o644));
+    // This also shows the mount that its link carries what follows.
+    world.root(0, write(ino, 0, vec![0; 400 << 10])).unwrap();
+    world.flush(0, ino).unwrap();
+    for byte in 1..=16 {
+        let (runs, data) = (vec![(1, 1); 1024], vec![byte; 1024].into());
+        world.root(0, Operation::WriteBack { ino, offset: 0, runs, data }).unwrap();
+    }
+    assert_eq!(world.unsent(0), 16);
+    world.unanswered = Some(Vec::new());
+    world.begin_flush(0, ino);
+    let first = Call::decode(&world.unanswered.unwrap()[0].1).unwrap();
+    let Operation::Log { entries, .. } = first.operation else { panic!("it is no log") };
+    assert_eq!(entries.len(), 16);
+}

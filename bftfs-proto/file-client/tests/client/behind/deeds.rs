@@ -12,7 +12,8 @@ use proptest::option::weighted;
 use proptest::prelude::*;
 use proptest::sample::select;
 
-use super::answers::{administered, set_rule};
+use super::answers::administered;
+use super::setup::set_rule;
 use super::{SECOND, World};
 use crate::harness::{
     self, Host, create, lookup, mkdir, name, readdir, rename, rmdir, root, setxattr, user, write,

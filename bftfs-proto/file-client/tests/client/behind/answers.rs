@@ -1,33 +1,21 @@
 //! Delegations change no answer.
 
 use bftfs_fs::{
-    Allocation, Attributes, Errno, Operation, ROOT, Response, Rule, Touch, wanted_delegations,
+    Allocation, Attributes, Call, Errno, Operation, ROOT, Response, Rule, Touch, wanted_delegations,
 };
 use bftfs_proto::client::{Failure, How};
 use bftfs_proto::types::{ClientId, SessionId};
 
+use super::setup::{self, set_rule};
 use super::{EPOCH, SECOND, World};
 use crate::harness::{
-    ADMIN, Host, attributes, chmod, create, encode, errno, logged, lookup, mkdir, name, unlink,
-    user, write,
+    ADMIN, attributes, chmod, create, errno, lookup, mkdir, name, root, unlink, user, write,
 };
 
 pub(super) fn administered(mounts: u64) -> World {
-    World { host: Host::administered(), ..World::new(mounts) }
-}
-
-pub(super) fn set_rule(host: &mut Host, client: ClientId, rule: Rule) {
-    host.order_as(ADMIN, &crate::harness::set_rule(client, rule));
-}
-
-#[test]
-fn the_replicas_execute_nothing_after_a_change_that_they_refuse() {
-    let mut host = Host::new();
-    let top = host.delegate("top");
-    let changes = [create(top, "a", 0o644), unlink(top, "x"), create(top, "b", 0o644)];
-    let replayed = host.order(logged(0, 0, &changes));
-    assert_eq!(replayed, Ok(Response::Replayed { executed: 3, refused: 2, is_short: false }));
-    assert_eq!(host.names(top), [name("a")]);
+    let mut world = World::new(mounts);
+    world.host = setup::administered();
+    world
 }
 
 #[test]
@@ -105,7 +93,7 @@ fn a_confined_client_finds_its_files_while_another_mount_holds_them() {
     assert_eq!(world.mounts[0].client.status().delegations, 2);
     let confined = |world: &mut World, operation| {
         (world.host.client, world.host.session) = (ClientId(2), SessionId(9));
-        let call = encode(Operation::clone(&operation));
+        let call = Call { credentials: root(), operation: Operation::clone(&operation) }.encode();
         let (answered, outcome) = (world.host.query(&call).is_some(), world.host.order(operation));
         world.host.client = ClientId(1);
         (answered, outcome)
