@@ -14,7 +14,7 @@ use crate::rig::{Rig, SECOND, kind};
 /// All clients have the option, and their writes are held.
 fn logger() -> (Rig, File) {
     let mut rig = Rig::writing_behind();
-    rig.hosts.iter_mut().for_each(|host| host.client.enable_async_append());
+    (0..rig.mounts.len()).for_each(|at| rig.files_mut(at).enable_async_append());
     let file = rig.create(0, ROOT, "log");
     rig.hold(kind!(Write));
     (rig, file)
@@ -53,11 +53,11 @@ fn appends_of_two_mounts_are_joined_and_keep_their_order() {
     let other = rig.open(1, file.ino);
     log(&mut rig, file, "abc");
     log(&mut rig, other, "XYZ");
-    assert_eq!(rig.hosts[0].client.status().unsent, 3);
+    assert_eq!(rig.unsent(0), 3);
     rig.held::<2>().into_iter().for_each(|first| rig.deliver(first));
     rig.resume();
     assert_eq!((rig.contents(file.ino), rig.sent(kind!(Write))), ("aXbcYZ".into(), 4));
-    assert_eq!(rig.hosts[0].client.status().unsent_bytes, 0);
+    assert_eq!(rig.files(0).status().unsent_bytes, 0);
 }
 
 #[test]
@@ -115,7 +115,7 @@ fn a_refused_append_and_all_behind_it_are_rescued_and_reported() {
     rig.resume();
     assert_eq!(waiting.map(|ticket| rig.outcome(ticket)), [EIO, EIO]);
     assert_eq!(saved(&rig.rescues), [(1, b"bcde".to_vec())]);
-    assert_eq!(rig.hosts[0].client.status().lost, 4);
+    assert_eq!(rig.files(0).status().lost, 4);
     let calls = [append(file, "f"), file.sync(), file.sync()];
     assert_eq!(calls.map(|call| rig.call(0, call)), [EIO, EIO, DONE]);
     log(&mut rig, file, "g");
@@ -243,7 +243,7 @@ fn joined_appends_are_stored_as_far_as_there_is_room() {
         assert_eq!(rig.outcome(sync), if rest.is_empty() { DONE } else { EIO });
         let rescued = (!rest.is_empty()).then(|| (stored.len() as u64, Vec::from(rest)));
         assert_eq!(saved(&rig.rescues), Vec::from_iter(rescued));
-        assert_eq!(rig.hosts[0].client.status().unsent_bytes, 0);
+        assert_eq!(rig.files(0).status().unsent_bytes, 0);
     }
 }
 
@@ -258,7 +258,7 @@ fn appends_without_an_answer_are_rescued_and_never_repeated() {
     for (trouble, needs_fence) in troubles {
         let (mut rig, file) = logger();
         log(&mut rig, file, "abc");
-        assert_eq!(saved(&rig.hosts[0].client.unconfirmed()), [(0, b"abc".to_vec())]);
+        assert_eq!(saved(&rig.files(0).unconfirmed()), [(0, b"abc".to_vec())]);
         let sync = rig.start(0, file.sync());
         trouble(&mut rig);
         rig.resume();
@@ -283,9 +283,9 @@ fn an_outage_fails_the_calls_that_wait_and_loses_nothing() {
     rig.pass(100 * SECOND);
     assert_eq!(waiting.map(|ticket| rig.result(ticket)), [TIMED_OUT; 3]);
     rig.close(file);
-    assert_eq!(rig.hosts[0].client.open_files(), 2);
+    assert_eq!(rig.files(0).open_files(), 2);
     rig.resume();
-    assert_eq!((rig.contents(file.ino), rig.hosts[0].client.open_files()), ("abc".into(), 1));
+    assert_eq!((rig.contents(file.ino), rig.files(0).open_files()), ("abc".into(), 1));
 }
 
 #[test]
@@ -295,7 +295,7 @@ fn memory_is_bounded_and_no_append_is_cut() {
     let mut most = 0;
     for _ in 0..300 {
         let ticket = rig.start(0, append(file, vec![1; BYTES]));
-        most = most.max(rig.hosts[0].client.status().unsent_bytes);
+        most = most.max(rig.files(0).status().unsent_bytes);
         while rig.result(ticket).is_none() {
             rig.deliver(rig.held::<1>()[0]);
         }
@@ -322,7 +322,7 @@ fn appends_follow_their_file_into_a_delegation() {
         let symlink = Operation::Symlink { parent: home, name: name.into(), target: "f".into() };
         rig.call(0, plain(symlink)).unwrap();
     }
-    assert!(rig.hosts[0].client.owns(file.ino));
+    assert!(rig.files(0).owns(file.ino));
     let later = [append(file, "d"), file.sync()].map(|call| rig.start(0, call));
     rig.resume();
     assert_eq!((rig.outcome(later[1]), rig.sent(kind!(Write))), (DONE, 1));
@@ -471,7 +471,7 @@ fn a_stuck_append_keeps_no_later_delegation_from_being_returned() {
         let symlink = Operation::Symlink { parent: home, name: name.into(), target: "x".into() };
         rig.call(0, plain(symlink)).unwrap();
     }
-    assert!(rig.hosts[0].client.owns(home));
+    assert!(rig.files(0).owns(home));
     rig.pass(SECOND);
     let wanted = rig.start(2, stat(home));
     rig.pass(SECOND);
@@ -517,10 +517,10 @@ fn a_slow_write_that_the_grant_has_overtaken_does_not_end_the_delegation() {
             rig.call(0, plain(symlink)).unwrap();
         }
         rig.pass(seconds * SECOND);
-        assert!(rig.hosts[0].client.owns(parent));
+        assert!(rig.files(0).owns(parent));
         // Its nudge arrives before its answer.
         rig.execute(slow);
         rig.pass(SECOND / 1000);
-        assert!(rig.hosts[0].client.owns(parent), "returned after {seconds} s");
+        assert!(rig.files(0).owns(parent), "returned after {seconds} s");
     }
 }

@@ -44,7 +44,7 @@ fn attributes_wait_for_earlier_reads_of_the_same_file_and_not_for_later_ones() {
 fn attributes_of_a_change_that_followed_the_read_cause_no_update() {
     let updates = |(follows, lag)| {
         let mut rig = Rig::caching();
-        rig.hosts[0].lag = lag;
+        rig.mounts[0].lag = lag;
         let file = unread(&mut rig, "a");
         rig.outside(write(file.ino, 0, "text")).unwrap();
         rig.hold(kind!(Getattr));
@@ -69,7 +69,7 @@ fn planned_updates_are_sent_when_somebody_asks() {
     assert_eq!(rig.sent(kind!(Accessed)), 0, "nobody asks yet");
     assert!(was_read(rig.call(0, stat(one.ino))));
     assert_eq!(rig.sent(kind!(Accessed)), 2, "one for each file");
-    assert_eq!(rig.hosts[0].client.poll_timeout(), None);
+    assert_eq!(rig.due(0), None);
 }
 
 #[test]

@@ -11,7 +11,7 @@ use crate::rig::{Rig, SECOND, kind};
 fn ask(rig: &mut Rig, file: File, owner: u64) -> u64 {
     let other = rig.open(1, file.ino);
     let ticket = rig.start(1, other.lock(owner));
-    let Some(Notice::Drain(question)) = rig.hosts[0].notices.pop() else { panic!("no question") };
+    let Some(Notice::Drain(question)) = rig.mounts[0].notices.pop() else { panic!("no question") };
     rig.step(0, |client, now, cache| client.drained(now, question, cache));
     ticket
 }

@@ -33,7 +33,7 @@ impl Holder {
     }
 
     fn warn(&mut self, about: &'static str) {
-        self.rig.event(0, &ClientEvent::Nudge(about.into()));
+        self.rig.event(0, ClientEvent::Nudge(about.into()));
     }
 
     fn fill(&self, offset: u64, length: u64) -> Operation {
@@ -50,7 +50,7 @@ impl Holder {
         let is_log: Kind = kind!(Log);
         let logs = self.rig.requests[before..].iter().filter(|it| is_log(&it.operation));
         let bytes: usize = logs.map(|log| log.encoded.len()).sum();
-        self.rig.hosts[0].client.owns(self.file.ino).then_some(bytes as u64 / BLOCK)
+        self.rig.files(0).owns(self.file.ino).then_some(bytes as u64 / BLOCK)
     }
 
     fn edits(&mut self, offset: u64) -> Option<u64> {
@@ -89,7 +89,7 @@ fn a_warning_outlasts_pauses_and_times_without_a_delegation() {
     assert_eq!(holder.edits(5), Some(1));
     for number in 0..40 {
         holder.read(1);
-        assert!(!holder.rig.hosts[0].client.owns(holder.file.ino));
+        assert!(!holder.rig.files(0).owns(holder.file.ino));
         holder.rig.pass(2 * SECOND);
         let name = number.to_string().into();
         let mkdir = Operation::Mkdir { parent: ROOT, name, mode: 0o755 };
@@ -181,7 +181,7 @@ fn a_block_is_not_young_because_of_a_write_that_was_lost() {
     holder.rig.reclaim(holder.top);
     holder.rig.pass(SECOND);
     holder.rig.resume();
-    assert_eq!(holder.rig.hosts[0].client.status().lost, 1);
+    assert_eq!(holder.rig.files(0).status().lost, 1);
     holder.rig.call(0, holder.file.sync()).unwrap_err();
     // The mount gets the directory again.
     holder.rig.pass(10 * SECOND);

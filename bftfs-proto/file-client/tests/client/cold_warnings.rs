@@ -31,11 +31,11 @@ impl Holder {
     }
 
     fn warn(&mut self, about: &'static str) {
-        self.rig.event(0, &ClientEvent::Nudge(about.into()));
+        self.rig.event(0, ClientEvent::Nudge(about.into()));
     }
 
     fn owns(&self) -> bool {
-        self.rig.hosts[0].client.owns(self.files[0].ino)
+        self.rig.files(0).owns(self.files[0].ino)
     }
 
     #[track_caller]

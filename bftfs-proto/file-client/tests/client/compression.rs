@@ -43,7 +43,7 @@ fn text_turns_into_noise(rig: &mut Rig, file: File) {
             let write = Operation::Write { ino: file.ino, offset: 0, append: true, data };
             finish(rig, file.change([write]));
             size += WRITE_BYTES as u64;
-            most = most.max(rig.hosts[0].client.status().unsent_bytes);
+            most = most.max(rig.files(0).status().unsent_bytes);
         }
         assert!(size - before >= seconds * least, "{} bytes in {seconds} s", size - before);
     }
@@ -68,7 +68,7 @@ fn a_holder_gains_by_text_and_has_a_short_backlog_of_random_bytes() {
 #[test]
 fn an_appender_gains_by_text_and_has_a_short_backlog_of_random_bytes() {
     let mut rig = Rig::caching();
-    rig.hosts[0].client.enable_async_append();
+    rig.files_mut(0).enable_async_append();
     let file = rig.create(0, ROOT, "log");
     text_turns_into_noise(&mut rig, file);
 }

@@ -130,7 +130,7 @@ fn the_holder_is_asked_about_a_lock_that_is_pending_release() {
     assert!(is_local(&mut rig, flock(file)) && is_local(&mut rig, file.flush(1)));
     let again = rig.open(0, file.ino);
     let asked = rig.start(0, flock(again));
-    let Some(Notice::Drain(question)) = rig.hosts[0].notices.pop() else { panic!("no question") };
+    let Some(Notice::Drain(question)) = rig.mounts[0].notices.pop() else { panic!("no question") };
     rig.close(file);
     rig.step(0, |client, now, cache| client.drained(now, question, cache));
     assert_eq!(rig.outcome(asked), DONE);

@@ -98,12 +98,12 @@ impl Holder {
 
     /// Whether the first delegation has lasted.
     fn holds(&self) -> bool {
-        self.rig.hosts[0].client.owns(self.file.ino) && self.rig.sent(kind!(RedelegateRanges)) == 0
+        self.rig.files(0).owns(self.file.ino) && self.rig.sent(kind!(RedelegateRanges)) == 0
     }
 
     /// The offsets and lengths of the parts that a rescue would save.
     fn rescued(&self) -> Vec<(usize, usize)> {
-        let rescue = self.rig.hosts[0].client.unconfirmed().remove(0);
+        let rescue = self.rig.files(0).unconfirmed().remove(0);
         assert_eq!(rescue.files().count(), 0, "dropped blocks would pass for zeros");
         let parts = rescue.parts().flat_map(|(_, parts)| parts).map(|(at, bytes)| {
             let at = usize::try_from(at).unwrap();
@@ -269,7 +269,7 @@ fn a_file_stays_whole_until_the_replicas_have_its_name() {
     (0..2).for_each(|step| _ = holder.write(step * STEP, STEP));
     holder.rig.call(0, plain(Operation::Link { ino, parent, name: "new".into() })).unwrap();
     holder.rig.deliver(holder.rig.all_held()[0]);
-    let rescue = holder.rig.hosts[0].client.unconfirmed().remove(0);
+    let rescue = holder.rig.files(0).unconfirmed().remove(0);
     assert_eq!(rescue.contents(ino).count(), 2 * MIB / BLOCK);
 }
 

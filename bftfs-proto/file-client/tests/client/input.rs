@@ -26,7 +26,7 @@ fn a_handle_that_is_not_open_is_refused() {
         uses.iter().chain(&locks).for_each(|call| assert_invalid(&mut rig, call));
         rig.close(file);
     }
-    assert_eq!(rig.hosts[0].client.open_files(), 1);
+    assert_eq!(rig.files(0).open_files(), 1);
 }
 
 #[test]
@@ -43,7 +43,7 @@ fn a_handle_that_is_open_or_being_opened_is_not_opened_again() {
         rig.resume();
     }
     rig.close(rig.opened(0, opening));
-    assert_eq!(rig.hosts[0].client.open_files(), 0);
+    assert_eq!(rig.files(0).open_files(), 0);
 }
 
 #[test]
@@ -66,5 +66,5 @@ fn an_unlock_of_no_range_is_refused_and_not_repeated() {
     let (mut rig, file) = crate::locks::locked();
     let backwards = Lock { start: 9, kind: LockKind::Unlock, ..byte(0, 1) };
     assert_eq!(rig.call(0, file.set_lock(backwards, false)), Err(Errno::EINVAL));
-    assert_eq!((rig.hosts[0].client.poll_timeout(), rig.is_locked(file.ino)), (None, true));
+    assert_eq!((rig.due(0), rig.is_locked(file.ino)), (None, true));
 }

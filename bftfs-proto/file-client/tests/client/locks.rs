@@ -169,9 +169,9 @@ fn a_lost_session_concerns_the_files_that_had_locks() {
     rig.hold(kind!(SetLockOf));
     rig.start(0, other.lock(1));
     rig.lose_session(0);
-    assert_eq!(rig.hosts[0].notices, [Notice::LocksLost(1)], "the other held nothing yet");
+    assert_eq!(rig.mounts[0].notices, [Notice::LocksLost(1)], "the other held nothing yet");
     let new = rig.open(0, file.ino);
-    let have_lost = [file, same, other, new].map(|it| rig.hosts[0].client.has_lost_locks(it.open));
+    let have_lost = [file, same, other, new].map(|it| rig.files(0).has_lost_locks(it.open));
     assert_eq!(have_lost, [true, true, false, false]);
     assert!(is_forgotten(&mut rig, file));
 }
@@ -200,7 +200,7 @@ fn a_handle_whose_locks_were_lost_can_only_unlock_and_close() {
 #[test]
 fn a_write_that_waits_while_its_lock_is_lost_is_not_sent() {
     let (mut rig, file) = locked();
-    rig.hosts[0].policy.caches = true;
+    rig.mounts[0].policy.caches = true;
     rig.call(0, file.read(0, 1, Touch::Relative)).unwrap();
     rig.hold(kind!(Accessed));
     let writing = rig.start(0, file.write("text"));

@@ -20,6 +20,7 @@ mod new_files;
 mod orphans;
 mod overlaps;
 mod paths;
+mod pieces;
 mod reads;
 mod renewal;
 mod retention;

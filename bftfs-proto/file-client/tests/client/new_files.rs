@@ -19,7 +19,7 @@ const WRITES: Kind = kind!(Write | WriteBack);
 
 /// The first client has the option, and has made a file.
 fn maker(mut rig: Rig, stale_nanos: u64) -> (Rig, File) {
-    rig.hosts[0].client.enable_async_write(stale_nanos);
+    rig.files_mut(0).enable_async_write(stale_nanos);
     let file = rig.create(0, ROOT, "new");
     (rig, file)
 }
@@ -65,14 +65,14 @@ fn writes_are_joined_and_read_back_and_later_ones_win() {
     assert_eq!(rig.call(0, file.flush(1)), DONE);
     assert_eq!((rig.contents(file.ino), rig.sent(WRITES)), ("aBcDEfgh".into(), 1));
     let left = (attributes(rig.call(1, stat(file.ino))), Some(b"aBcDEfgh".into()));
-    assert_eq!([0, 1].map(|_| rig.hosts[0].client.take_written(file.ino)), [Some(left), None]);
-    assert_eq!(rig.hosts[0].client.status().unsent_bytes, 0);
+    assert_eq!([0, 1].map(|_| rig.files_mut(0).take_written(file.ino)), [Some(left), None]);
+    assert_eq!(rig.files(0).status().unsent_bytes, 0);
 }
 
 #[test]
 fn gaps_keep_and_show_what_another_mount_wrote() {
     let (mut rig, file) = maker(Rig::with(false, false), 0);
-    rig.hosts[0].policy.is_strict = true;
+    rig.mounts[0].policy.is_strict = true;
     put(&mut rig, file, &[(1, "a"), (3, "b"), (5, "c"), (8, "d")]);
     let other = rig.open(1, file.ino);
     put(&mut rig, other, &[(0, "0"), (2, "2"), (6, "6")]);
@@ -83,7 +83,7 @@ fn gaps_keep_and_show_what_another_mount_wrote() {
     assert_eq!(rig.requests[before..].iter().filter(|it| it.how != How::Read).count(), 1);
     assert_eq!(rig.call(0, file.sync()), DONE);
     assert_eq!((rig.contents(file.ino), rig.sent(WRITES)), ("0a2b\0c6\0d9".into(), 4 + 2));
-    assert_eq!(rig.hosts[0].client.take_written(file.ino).unwrap().1, None);
+    assert_eq!(rig.files_mut(0).take_written(file.ino).unwrap().1, None);
 }
 
 #[test]
@@ -186,7 +186,7 @@ fn other_files_and_other_writes_wait_as_before() {
     rig.administer(Operation::ChangeHistory(retain)).unwrap();
     let (audit, shared) = (attributes(rig.call(0, lookup("audit"))).ino, directory(&mut rig));
     let (old, exempt) = (rig.make("old"), rig.create(0, ROOT, "paged"));
-    rig.hosts[0].client.disable_async_append(exempt.open);
+    rig.files_mut(0).disable_async_append(exempt.open);
     rig.outside(crate::rig::calls::write(old, 0, "old")).unwrap();
     let waiting = [rig.create(0, audit, "f"), rig.create(0, ROOT, "old"), exempt];
     let early = [rig.create(0, shared, "f"), rig.create(0, shared, "g")];
@@ -258,7 +258,7 @@ fn refused_writes_are_rescued_as_last_written_and_reported() {
     assert_eq!(rig.outcome(close), EIO);
     let calls = [write(file, 0, "x"), file.sync(), file.sync()];
     assert_eq!(calls.map(|call| rig.call(0, call)), [EIO, EIO, DONE]);
-    assert_eq!(rig.hosts[0].client.status().unsent_bytes, 0);
+    assert_eq!(rig.files(0).status().unsent_bytes, 0);
 }
 
 #[test]
@@ -285,7 +285,7 @@ fn unsent_writes_outlast_an_outage_and_are_rescued_when_the_session_ends() {
         rig.pass(100 * SECOND);
         put(&mut rig, file, &[(2, "c")]);
         let all = [(0, b"a".to_vec()), (2, b"c".to_vec())];
-        assert_eq!(saved(&rig.hosts[0].client.unconfirmed()), all);
+        assert_eq!(saved(&rig.files(0).unconfirmed()), all);
         if is_lost {
             rig.lose_session(0);
         }
@@ -306,7 +306,7 @@ fn memory_and_the_operations_that_a_close_waits_for_are_bounded() {
             rig.result(ticket).is_some()
         };
         let taken = (0..1000).take_while(|at| is_taken(&mut rig, *at)).count() as u64;
-        assert!(taken > 1 && rig.hosts[0].client.status().unsent_bytes <= 8 << 20, "{taken}");
+        assert!(taken > 1 && rig.files(0).status().unsent_bytes <= 8 << 20, "{taken}");
         rig.resume();
         assert!(operations.contains(&rig.sent(WRITES)), "{}", rig.sent(WRITES));
         assert_eq!(attributes(rig.call(0, stat(file.ino))).size, taken * stride + bytes as u64);
@@ -323,7 +323,7 @@ fn taken_into_a_delegation() -> (Rig, File) {
         let symlink = Operation::Symlink { parent: home, name: name.into(), target: "f".into() };
         rig.call(0, plain(symlink)).unwrap();
     }
-    assert!(rig.hosts[0].client.owns(file.ino));
+    assert!(rig.files(0).owns(file.ino));
     (rig, file)
 }
 
@@ -331,7 +331,7 @@ fn taken_into_a_delegation() -> (Rig, File) {
 fn a_close_sends_the_writes_of_a_new_file_that_was_delegated_meanwhile() {
     let (mut rig, file) = taken_into_a_delegation();
     assert_eq!(rig.call(0, file.flush(1)), DONE);
-    assert_eq!(rig.hosts[0].client.status().unsent_bytes, 0);
+    assert_eq!(rig.files(0).status().unsent_bytes, 0);
     rig.lose_session(0);
     assert_eq!(saved(&rig.rescues), []);
 }
@@ -365,10 +365,10 @@ fn finish(rig: &mut Rig, at: usize, call: FileCall) -> Outcome {
 fn compare_with_a_model(seed: u64) {
     let mut rng = Rng::with_seed(seed);
     let mut rig = Rig::with(!seed.is_multiple_of(3), seed % 3 > 1);
-    for host in &mut rig.hosts {
-        host.client.enable_async_write(0);
+    for at in 0..rig.mounts.len() {
+        rig.files_mut(at).enable_async_write(0);
         if rng.bool() {
-            host.client.enable_async_append();
+            rig.files_mut(at).enable_async_append();
         }
     }
     let parent = if rng.bool() { ROOT } else { directory(&mut rig) };

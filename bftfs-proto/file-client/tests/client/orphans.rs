@@ -19,7 +19,7 @@ fn an_orphan_is_released_at_the_last_close() {
         assert!(rig.exists(ino));
         rig.close(file);
     }
-    assert_eq!((rig.exists(ino), rig.hosts[0].client.open_files()), (false, 0));
+    assert_eq!((rig.exists(ino), rig.files(0).open_files()), (false, 0));
     let named = rig.create(0, ROOT, "c");
     rig.close(named);
     assert_eq!(rig.sent(kind!(Release)), 2, "a file with a name needs no release");
@@ -98,10 +98,10 @@ fn late_results_matter_only_if_an_orphan_was_kept() {
     rig.create(0, ROOT, "open");
     let sent = rig.requests.len();
     for response in [Response::Removed { kept: None }, Response::Done] {
-        rig.event(0, &ClientEvent::Late(encode_outcome(&Ok(response))));
+        rig.event(0, ClientEvent::Late(encode_outcome(&Ok(response))));
     }
-    rig.event(0, &ClientEvent::Late("odd".into()));
-    rig.event(0, &ClientEvent::Nudge("odd".into()));
+    rig.event(0, ClientEvent::Late("odd".into()));
+    rig.event(0, ClientEvent::Nudge("odd".into()));
     assert_eq!(rig.requests.len(), sent);
     rig.hold(kind!(Unlink | Tmpfile));
     rig.start(0, unlink("a"));
@@ -126,7 +126,7 @@ fn a_release_that_fails_is_repeated_and_reported_once() {
     }
     rig.resume();
     assert!(!rig.exists(file.ino));
-    assert!(matches!(rig.hosts[0].notices[..], [Notice::Retrying { .. }]));
+    assert!(matches!(rig.mounts[0].notices[..], [Notice::Retrying { .. }]));
 }
 
 #[test]

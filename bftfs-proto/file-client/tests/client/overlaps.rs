@@ -14,7 +14,7 @@ fn unreturned() -> (Rig, Ino) {
     let mut rig = Rig::writing_behind();
     let mkdir = Operation::Mkdir { parent: ROOT, name: "top".into(), mode: 0o755 };
     let top = attributes(rig.call(2, plain(mkdir))).ino;
-    assert!(rig.hosts[2].client.owns(top));
+    assert!(rig.files(2).owns(top));
     rig.drops_nudges = true;
     (rig, top)
 }
@@ -228,7 +228,7 @@ fn a_statfs_does_not_wait_for_a_release_in_the_delegation_of_another_client() {
         rig.start_open(2, create(top, &number.to_string()));
         rig.pass(SECOND / 100);
     }
-    assert!(rig.hosts[2].client.owns(file.ino));
+    assert!(rig.files(2).owns(file.ino));
     rig.drops_nudges = true;
     rig.close(file);
     let counting = rig.start(0, plain(Operation::Statfs));

@@ -153,7 +153,7 @@ fn what_a_holder_has_changed_takes_effect_at_once() {
         rig.pass(6 * SECOND);
         (0..8).for_each(|name| _ = rig.create(holder, ino, &name.to_string()));
         rig.call(holder, plain(protect(ino, 0o700, 0))).unwrap();
-        assert!(rig.hosts[holder].client.owns(ino));
+        assert!(rig.files(holder).owns(ino));
         let lookup = as_root(Operation::Lookup { parent: ROOT, name: "d".into() });
         let ticket = rig.start(0, FileCall::Resolve(lookup));
         rig.pass(SECOND);
@@ -166,7 +166,7 @@ fn the_path_to_a_delegation_stays_known_while_its_parent_changes() {
     let mut rig = Rig::writing_behind();
     let own = attributes(rig.call(0, plain(mkdir(ROOT, "own")))).ino;
     assert_eq!(rig.busy(&user(&[]), "own", ROOT), 0);
-    assert!(rig.hosts[0].client.owns(own));
+    assert!(rig.files(0).owns(own));
     rig.outside(protect(ROOT, 0o700, 0)).unwrap();
     assert_eq!(rig.walk(&user(&[]), "own"), Err(Errno::EACCES));
 }
@@ -194,11 +194,11 @@ fn a_long_listing_of_busy_directories_is_still_prefetched() {
 #[test]
 fn neither_a_strict_lookup_nor_a_hidden_name_comes_from_the_cache() {
     let mut rig = Rig::caching();
-    rig.hosts[0].client.show_snapshots("past".into());
+    rig.files_mut(0).show_snapshots("past".into());
     let [ino, _] = ["d", "past"].map(|name| rig.directory(name));
     rig.list_root();
     assert!(is_of_snapshots(rig.walk(&root(), "past").unwrap().ino));
-    rig.hosts[0].policy.is_strict = true;
+    rig.mounts[0].policy.is_strict = true;
     assert_eq!(rig.busy(&root(), "d", ino), 10);
     assert_eq!(rig.requests.last().unwrap().how, How::Ordered);
 }

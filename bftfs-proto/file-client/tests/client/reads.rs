@@ -42,7 +42,7 @@ impl Reader {
 fn lookups_and_reads_are_ordered_in_strict_mode_only_and_changes_always() {
     for (is_strict, expected) in [(true, How::Ordered), (false, How::Read)] {
         let mut rig = Rig::new();
-        rig.hosts[0].policy.is_strict = is_strict;
+        rig.mounts[0].policy.is_strict = is_strict;
         let ino = rig.make("a");
         let file = rig.open(0, ino);
         rig.start(0, stat(ino));
@@ -59,7 +59,7 @@ fn lookups_and_reads_are_ordered_in_strict_mode_only_and_changes_always() {
 fn as_much_may_be_under_way_as_the_link_has_brought_lately() {
     let under_way = |millis| {
         let mut reader = Reader::after(LARGE);
-        reader.rig.hosts[0].policy.pieces_ahead = 100;
+        reader.rig.mounts[0].policy.pieces_ahead = 100;
         for _ in 0..20 {
             reader.rig.deliver(reader.rig.all_held()[0]);
             reader.rig.pass(millis * MILLI);

@@ -16,7 +16,7 @@ fn a_session_is_renewed_regularly_and_after_its_loss_until_that_is_stopped() {
     assert_eq!(rig.call(0, RENEW), DONE);
     rig.pass(2 * INTERVAL + SECOND);
     rig.lose_session(0);
-    rig.hosts[0].client.stop_renewal();
+    rig.files_mut(0).stop_renewal();
     rig.pass(2 * INTERVAL);
     let times: Vec<_> = rig.requests.iter().map(|request| request.sent_at / SECOND).collect();
     assert_eq!(times, [0, 6, 12, 13]);

@@ -111,7 +111,7 @@ fn a_holder_answers_when_the_replicas_have_its_changes_and_keeps_its_delegation(
     rig.resume();
     assert_eq!(awaited(&mut rig), Ok(Response::Found(0)));
     rig.call(0, file.write("later")).unwrap();
-    assert_eq!(rig.hosts[0].client.status().unsent, 1);
+    assert_eq!(rig.unsent(0), 1);
 }
 
 fn append_only_file(rig: &mut Rig, name: &'static str, mode: u32) -> File {
@@ -150,7 +150,7 @@ fn the_last_close_finishes_a_file_that_lost_its_write_bits_while_it_was_empty() 
     ];
     let errors = fills.map(|fill| {
         let mut rig = Rig::writing_behind();
-        rig.hosts[0].client.enable_async_append();
+        rig.files_mut(0).enable_async_append();
         let file = append_only_file(&mut rig, "f", 0o644);
         rig.call(0, plain(chmod(file, 0o444))).unwrap();
         fill(&mut rig, file);
@@ -214,7 +214,7 @@ fn an_open_does_not_wait_for_ever_for_releases_that_fail() {
 /// A file with an append under way.
 fn appended_file(mode: u32) -> (Rig, File) {
     let mut rig = Rig::writing_behind();
-    rig.hosts[0].client.enable_async_append();
+    rig.files_mut(0).enable_async_append();
     let file = append_only_file(&mut rig, "f", mode);
     rig.hold(kind!(Write));
     rig.call(0, file.write("all")).unwrap();
@@ -239,7 +239,7 @@ fn nothing_overtakes_a_last_close_that_waits_for_appends() {
         let ticket = call(&mut rig, file);
         rig.resume();
         assert_eq!(rig.outcome(ticket), Err(Errno::EPERM));
-        assert_eq!((rig.contents(file.ino), rig.hosts[0].client.open_files()), ("all".into(), 0));
+        assert_eq!((rig.contents(file.ino), rig.files(0).open_files()), ("all".into(), 0));
     }
 }
 

@@ -17,8 +17,8 @@ const NAME: Bytes = Bytes::from_static(b".snapshots");
 
 /// The clients 0 and 1 show snapshots.
 fn showing(mut rig: Rig) -> Rig {
-    rig.hosts[0].client.show_snapshots(NAME);
-    rig.hosts[1].client.show_snapshots(NAME);
+    rig.files_mut(0).show_snapshots(NAME);
+    rig.files_mut(1).show_snapshots(NAME);
     rig
 }
 
@@ -89,13 +89,13 @@ impl Rig {
 fn each_version_has_its_own_number_and_contents_until_its_snapshot_is_removed() {
     for (rig, is_strict) in [(Rig::new(), true), (Rig::new(), false), (Rig::caching(), false)] {
         let mut rig = showing(rig);
-        rig.hosts[0].policy.is_strict = is_strict;
+        rig.mounts[0].policy.is_strict = is_strict;
         rig.with_versions(0o755);
         let paths = ["d/.snapshots/one/f", "d/.snapshots/two/f", "d/f"];
         assert_eq!(paths.map(|path| rig.text(path)), ["one", "two", "new"].map(data));
         let before = rig.requests.len();
         assert_eq!(paths.map(|path| rig.text(path)), ["one", "two", "new"].map(data));
-        assert_eq!(rig.requests.len() == before, rig.hosts[0].policy.caches);
+        assert_eq!(rig.requests.len() == before, rig.mounts[0].policy.caches);
         let [one, two, live] = paths.map(|path| rig.reader(path));
         assert!(one.ino != two.ino && two.ino != live.ino && live.ino != one.ino);
         assert_eq!(rig.find(0, ".snapshots/one/d/f"), Ok(one.ino));
@@ -188,7 +188,7 @@ fn reading_ends_no_delegation_and_orders_nothing() {
         assert_eq!(rig.text(".snapshots/one/d/f"), data("one"));
         rig.pass(10 * SECOND);
         assert!(rig.requests[before..].iter().all(|request| request.how.is_read()));
-        assert!(rig.hosts[holder].client.owns(top));
+        assert!(rig.files(holder).owns(top));
     }
 }
 
@@ -287,7 +287,7 @@ fn a_single_snapshot_has_the_live_numbers_and_nothing_else_of_the_live_files() {
     else {
         panic!("it exists")
     };
-    rig.hosts[0].client.show_only_snapshot(list[0].0);
+    rig.files_mut(0).show_only_snapshot(list[0].0);
     assert_eq!((rig.find(0, "d/f"), rig.text("d/f")), (live, data("one")));
     let file = rig.reader("d/f");
     assert_eq!(rig.call(0, file.write("x")), Err(Errno::EROFS));

@@ -33,7 +33,7 @@ fn of_waiting_calls_the_first_polls_and_the_others_in_rotation() {
     let other = rig.open(1, file.ino);
     let tickets = [0, 1, 2, 3].map(|owner| rig.start(1, other.wait(owner)));
     let poll = |rig: &mut Rig, millis: u64| -> Vec<u64> {
-        assert_eq!(rig.hosts[1].client.poll_timeout().unwrap().0, rig.now + millis * MILLI);
+        assert_eq!(rig.due(1).unwrap().0, rig.now + millis * MILLI);
         let before = rig.requests.len();
         rig.pass(millis * MILLI);
         let owners = rig.requests[before..].iter().map(|request| {
@@ -48,7 +48,7 @@ fn of_waiting_calls_the_first_polls_and_the_others_in_rotation() {
     assert_eq!(poll(&mut rig, 1000), [1, 3]);
     tickets.into_iter().for_each(|ticket| rig.cancel(1, ticket));
     assert_eq!(tickets.map(|ticket| rig.outcome(ticket)), [EAGAIN; 4]);
-    assert_eq!(rig.hosts[1].client.poll_timeout(), None);
+    assert_eq!(rig.due(1), None);
 }
 
 #[test]

@@ -14,14 +14,14 @@ fn unsent() -> (Rig, Ino, File) {
     let file = rig.create(0, top, "a");
     assert_eq!(rig.call(0, file.sync()), DONE);
     rig.call(0, file.write("lost")).unwrap();
-    assert_eq!(rig.hosts[0].client.status().unsent, 1);
+    assert_eq!(rig.unsent(0), 1);
     (rig, top, file)
 }
 
 fn lose(rig: &mut Rig, top: Ino) {
     rig.reclaim(top);
     rig.pass(SECOND);
-    assert_eq!(rig.hosts[0].client.status().lost, 1);
+    assert_eq!(rig.files(0).status().lost, 1);
 }
 
 fn synced(file: File) -> FileCall {
@@ -97,7 +97,7 @@ fn a_synchronous_write_ends_when_the_replicas_have_it() {
     assert_eq!(rig.result(writing), None);
     rig.resume();
     assert!(matches!(rig.outcome(writing), Ok(Response::Written { count: 4, .. })));
-    assert_eq!(rig.hosts[0].client.status().unsent, 0);
+    assert_eq!(rig.unsent(0), 0);
 }
 
 #[test]

@@ -78,7 +78,7 @@ fn check(before: &Readings, after: &Readings, changed: &BTreeSet<u64>) {
 
 /// What a client knows that caches everything that it can.
 #[derive(Default)]
-pub(crate) struct Cache(pub(crate) BTreeMap<Bytes, Known>);
+struct Cache(BTreeMap<Bytes, Known>);
 
 impl CacheView for Cache {
     fn get(&mut self, key: &[u8]) -> Option<Bytes> {
@@ -96,19 +96,13 @@ impl CacheView for Cache {
 }
 
 impl Cache {
-    pub(crate) fn learn(
-        &mut self,
-        host: &Host,
-        call: &Bytes,
-        result: &Bytes,
-        objects: &BTreeSet<u64>,
-    ) {
+    fn learn(&mut self, host: &Host, call: &Bytes, result: &Bytes, objects: &BTreeSet<u64>) {
         let objects: Vec<Object> = objects.iter().copied().map(Object).collect();
         let known = host.service.known(call, result, &objects);
         self.0.extend(known.into_iter().map(|known| (known.key.clone(), known)));
     }
 
-    pub(crate) fn forget(&mut self, changed: &BTreeSet<u64>) {
+    fn forget(&mut self, changed: &BTreeSet<u64>) {
         self.0.retain(|_, known| !known.objects.iter().any(|object| changed.contains(&object.0)));
     }
 

@@ -21,8 +21,6 @@ mod long_values;
 mod lost;
 mod model;
 mod names;
-mod old_rules;
-mod pieces;
 mod ranges;
 mod replicas;
 mod requests;

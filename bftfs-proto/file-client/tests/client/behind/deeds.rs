@@ -14,10 +14,10 @@ use proptest::sample::select;
 
 use super::answers::administered;
 use super::setup::set_rule;
-use super::{SECOND, World};
 use crate::harness::{
     self, Host, create, lookup, mkdir, name, readdir, rename, rmdir, root, setxattr, user, write,
 };
+use crate::rig::{Rig, SECOND};
 
 /// A path from the root.
 #[derive(Clone, Debug)]
@@ -171,9 +171,9 @@ trait Files {
     fn run(&mut self, session: usize, who: &Credentials, operation: Operation) -> Outcome;
 }
 
-impl Files for World {
+impl Files for Rig {
     fn run(&mut self, session: usize, who: &Credentials, operation: Operation) -> Outcome {
-        self.call(session, who, operation)
+        self.run_as(session, who, operation)
     }
 }
 
@@ -340,31 +340,31 @@ proptest! {
         trusting in any::<bool>(),
         (has_few_groups, is_confined) in any::<(bool, bool)>(),
     ) {
-        let (mut world, mut host) = (administered(2), administered(0).host);
-        for host in [&mut world.host, &mut host] {
+        let (mut rig, mut host) = (administered(2), administered(0).host);
+        for host in [&mut rig.host, &mut host] {
             let subtree = is_confined.then(|| host.make(mkdir(ROOT, "own", 0o777)).ino);
             let gids = has_few_groups.then_some(IdRange { first: 0, last: 10 });
             let rule = Rule { subtree, gids: gids.into_iter().collect(), ..Rule::default() };
             set_rule(host, host.client, rule);
         }
-        world.trusting = trusting;
+        rig.trusting = trusting;
         for (session, as_root, mut deed) in deeds {
             host.session = SessionId(1);
             deed.choose(&walk(&mut host, ROOT, &[]));
             let who = if as_root.is_some() { root() } else { user(1, 10, &[20]) };
             match deed {
                 Deed::Flush => {
-                    prop_assert_eq!(world.flush(session, ROOT), Ok(Response::Done));
-                    prop_assert_eq!(world.unsent(session), 0);
+                    prop_assert_eq!(rig.flush(session, ROOT), Ok(Response::Done));
+                    prop_assert_eq!(rig.unsent(session), 0);
                 }
-                Deed::Wait => world.pass_time(),
+                Deed::Wait => rig.pass_time(),
                 Deed::Rest => {
-                    world.now += 6 * SECOND;
-                    world.pass_time();
+                    rig.now += 6 * SECOND;
+                    rig.pass_time();
                 }
                 _ => {
-                    let found = aim(&mut world, session, &deed)
-                        .and_then(|operation| world.call(session, &who, operation));
+                    let found = aim(&mut rig, session, &deed)
+                        .and_then(|operation| rig.run_as(session, &who, operation));
                     let expected = aim(&mut host, session, &deed)
                         .and_then(|operation| host.run(session, &who, operation));
                     prop_assert_eq!(plain(found), plain(expected), "{:?}", deed);
@@ -373,12 +373,12 @@ proptest! {
         }
         for session in 0..2 {
             let (mut found, mut expected) = (Vec::new(), Vec::new());
-            dump(&mut world, session, ROOT, &mut found);
+            dump(&mut rig, session, ROOT, &mut found);
             dump(&mut host, session, ROOT, &mut expected);
             prop_assert_eq!(found, expected);
-            world.step(session, |client, now, _| client.leave(now));
-            prop_assert_eq!(world.mounts[session].client.status().delegations, 0);
-            prop_assert_eq!(world.mounts[session].lost, 0);
+            rig.step(session, |client, now, _| client.leave(now));
+            prop_assert_eq!(rig.delegations(session), 0);
+            prop_assert_eq!(rig.mounts[session].lost, 0);
         }
     }
 }

@@ -1,12 +1,11 @@
 //! A flush succeeds only if the replicas have the changes, whatever happens while it waits.
 
-use bftfs_fs::{Call, Errno, Ino, Lock, LockKind, Operation, Outcome, ROOT, Response};
-use bftfs_proto::client::{Failure, How};
+use bftfs_fs::{Errno, Ino, Lock, LockKind, Operation, Outcome, ROOT, Response};
+use bftfs_proto::client::Failure;
 use bftfs_proto::types::{ReplicaId, SessionId};
-use bytes::Bytes;
 
-use super::World;
 use crate::harness::{create, errno, mkdir, rmdir, unlink, write};
+use crate::rig::{ALL, NONE, Rig, SECOND};
 
 const LOST: Option<Outcome> = Some(Err(Errno::EIO));
 const DONE: Option<Outcome> = Some(Ok(Response::Done));
@@ -14,60 +13,54 @@ const DONE: Option<Outcome> = Some(Ok(Response::Done));
 /// A mount with a file in a delegated directory. The replicas have both, and from now on get only
 /// the requests that the test passes on.
 pub(super) struct Scene {
-    pub(super) world: World,
+    pub(super) rig: Rig,
     pub(super) top: Ino,
     pub(super) file: Ino,
 }
 
 impl Scene {
     pub(super) fn new() -> Self {
-        let mut world = World::new(1);
-        let top = world.make(0, mkdir(ROOT, "top", 0o755));
-        let file = world.make(0, create(top, "file", 0o644));
-        assert_eq!(world.flush(0, file), Ok(Response::Done));
-        world.unanswered = Some(Vec::new());
-        Self { world, top, file }
+        let mut rig = Rig::holders(1);
+        let top = rig.ino(0, mkdir(ROOT, "top", 0o755));
+        let file = rig.ino(0, create(top, "file", 0o644));
+        assert_eq!(rig.flush(0, file), Ok(Response::Done));
+        rig.hold(ALL);
+        Self { rig, top, file }
     }
 
     pub(super) fn write(&mut self, bytes: usize) {
-        self.world.root(0, write(self.file, 0, vec![7; bytes])).unwrap();
+        self.rig.root(0, write(self.file, 0, vec![7; bytes])).unwrap();
     }
 
     /// Locks a byte of the file, or waits for it.
     fn lock(&mut self, owner: u64, byte: u64) -> Outcome {
         let lock = Lock { start: byte, end: byte, kind: LockKind::Write, owner, pid: 1 };
-        self.world.root(0, Operation::SetLock { ino: self.file, lock, wait: true })
+        self.rig.root(0, Operation::SetLock { ino: self.file, lock, wait: true })
     }
 
     fn begin_flush(&mut self, ino: Ino) -> u64 {
-        self.world.begin_flush(0, ino)
+        self.rig.begin_flush(0, ino)
     }
 
-    pub(super) fn result(&self, ticket: u64) -> Option<Outcome> {
-        self.world.result(0, ticket)
+    /// Executes the oldest request that was not executed, and keeps its answer back.
+    pub(super) fn execute(&mut self) -> usize {
+        let request = self.rig.unexecuted().expect("a request");
+        self.rig.execute(request);
+        self.rig.nudge();
+        request
     }
 
-    /// Executes the oldest request. Returns its number and its answer.
-    pub(super) fn execute(&mut self) -> (u64, Bytes) {
-        let (request, operation) = self.world.unanswered.as_mut().unwrap().remove(0);
-        (request, self.world.replicas(0, &operation, How::Ordered))
-    }
-
-    pub(super) fn answer(&mut self, request: u64, result: Result<Bytes, Failure>) {
-        self.world.step(0, |client, now, cache| client.answered(now, request, result, cache));
-    }
-
-    /// Executes and answers requests until there are none.
+    /// Executes and answers requests until there are none, except those executed before.
     pub(super) fn serve(&mut self) {
-        while self.world.unanswered.as_ref().is_some_and(|requests| !requests.is_empty()) {
-            let (request, result) = self.execute();
-            self.answer(request, Ok(result));
+        while self.rig.unexecuted().is_some() {
+            let request = self.execute();
+            self.rig.deliver(request);
         }
     }
 
     /// The replicas take the directory away. The mount does not hear of it.
     pub(super) fn reclaim(&mut self) {
-        let host = &mut self.world.host;
+        let host = &mut self.rig.host;
         host.session = SessionId(9);
         assert_eq!(errno(host.order(rmdir(ROOT, "top"))), Errno::EBUSY);
         host.order_as(ReplicaId(0).as_client(), &Operation::Reclaim { ino: self.top });
@@ -82,9 +75,9 @@ fn all_flushes_that_wait_for_a_refused_log_fail() {
     let flushes = [scene.file, scene.file, scene.top, ROOT].map(|ino| scene.begin_flush(ino));
     scene.reclaim();
     scene.serve();
-    assert_eq!(flushes.map(|flush| scene.result(flush)), [LOST; 4]);
+    assert_eq!(flushes.map(|flush| scene.rig.ended(flush)), [LOST; 4]);
     let again = scene.begin_flush(scene.file);
-    assert_eq!(scene.result(again), DONE, "the program knows");
+    assert_eq!(scene.rig.ended(again), DONE, "the program knows");
 }
 
 #[test]
@@ -93,11 +86,12 @@ fn a_flush_fails_if_the_mount_learns_meanwhile_that_the_directory_is_gone() {
     scene.write(1);
     let flush = scene.begin_flush(scene.file);
     scene.reclaim();
-    scene.world.begin(0, Operation::Getattr { ino: scene.file });
+    scene.rig.begin(0, Operation::Getattr { ino: scene.file });
     // The question overtakes the log.
-    scene.world.unanswered.as_mut().unwrap().reverse();
+    let [_log, question] = scene.rig.held();
+    scene.rig.deliver(question);
     scene.serve();
-    assert_eq!(scene.result(flush), LOST);
+    assert_eq!(scene.rig.ended(flush), LOST);
 }
 
 #[test]
@@ -107,10 +101,10 @@ fn a_flush_fails_if_the_answer_to_its_log_is_lost() {
         scene.write(1);
         let flush = scene.begin_flush(scene.file);
         scene.reclaim();
-        let (request, _refusal) = scene.execute();
-        scene.answer(request, Err(failure));
+        let request = scene.execute();
+        scene.rig.fail(request, failure);
         scene.serve();
-        assert_eq!((scene.result(flush), scene.world.mounts[0].lost), (LOST, 1), "{failure:?}");
+        assert_eq!((scene.rig.ended(flush), scene.rig.mounts[0].lost), (LOST, 1), "{failure:?}");
     }
 }
 
@@ -127,11 +121,11 @@ fn the_answer_to_a_later_log_does_not_confirm_an_earlier_one() {
         }
         let first = scene.execute();
         let second = scene.execute();
-        scene.answer(second.0, Ok(second.1));
-        assert_eq!(scene.result(flush), None);
-        scene.answer(first.0, Ok(first.1));
-        assert_eq!(scene.result(flush), if is_refused { LOST } else { DONE });
-        assert_eq!(scene.world.unsent(0), 0);
+        scene.rig.deliver(second);
+        assert_eq!(scene.rig.ended(flush), None);
+        scene.rig.deliver(first);
+        assert_eq!(scene.rig.ended(flush), if is_refused { LOST } else { DONE });
+        assert_eq!(scene.rig.unsent(0), 0);
     }
 }
 
@@ -139,38 +133,38 @@ fn the_answer_to_a_later_log_does_not_confirm_an_earlier_one() {
 fn a_loss_is_told_to_the_directories_and_the_targets_of_changes_and_to_the_root() {
     let mut scene = Scene::new();
     let (top, ino) = (scene.top, scene.file);
-    scene.world.unanswered = None;
-    let world = &mut scene.world;
-    let [made, removed, intact] = ["a", "b", "c"].map(|at| world.make(0, mkdir(top, at, 0o755)));
-    let target = world.make(0, create(top, "target", 0o644));
-    world.make(0, create(removed, "file", 0o644));
-    world.root(0, write(ino, 0, "text")).unwrap();
-    assert_eq!(world.flush(0, ROOT), Ok(Response::Done));
-    world.make(0, create(made, "file", 0o644));
-    world.root(0, unlink(removed, "file")).unwrap();
+    scene.rig.hold(NONE);
+    let rig = &mut scene.rig;
+    let [made, removed, intact] = ["a", "b", "c"].map(|at| rig.ino(0, mkdir(top, at, 0o755)));
+    let target = rig.ino(0, create(top, "target", 0o644));
+    rig.ino(0, create(removed, "file", 0o644));
+    rig.root(0, write(ino, 0, "text")).unwrap();
+    assert_eq!(rig.flush(0, ROOT), Ok(Response::Done));
+    rig.ino(0, create(made, "file", 0o644));
+    rig.root(0, unlink(removed, "file")).unwrap();
     let touch = bftfs_fs::Touch::Never;
     let copy = Operation::Copy { ino, offset: 0, target, target_offset: 0, length: 4, touch };
-    world.root(0, copy).unwrap();
+    rig.root(0, copy).unwrap();
     scene.reclaim();
-    scene.world.pass_time();
-    assert_eq!(scene.world.flush(0, intact), Ok(Response::Done));
+    scene.rig.pass_time();
+    assert_eq!(scene.rig.flush(0, intact), Ok(Response::Done));
     for ino in [made, removed, target, ROOT] {
-        assert_eq!(scene.world.flush(0, ino), Err(Errno::EIO), "{ino}");
+        assert_eq!(scene.rig.flush(0, ino), Err(Errno::EIO), "{ino}");
     }
 }
 
 #[test]
 fn a_deadlock_is_no_loss() {
     let mut scene = Scene::new();
-    scene.world.unanswered = None;
+    scene.rig.hold(NONE);
     for (owner, byte) in [(1, 1), (2, 2), (1, 2)] {
         scene.lock(owner, byte).unwrap();
     }
     assert_eq!(scene.lock(2, 1), Err(Errno::EDEADLK));
     scene.write(1);
     let flushes = [scene.file, ROOT].map(|ino| scene.begin_flush(ino));
-    assert_eq!(flushes.map(|flush| scene.result(flush)), [DONE; 2]);
-    assert_eq!(scene.world.mounts[0].lost, 0);
+    assert_eq!(flushes.map(|flush| scene.rig.ended(flush)), [DONE; 2]);
+    assert_eq!(scene.rig.mounts[0].lost, 0);
 }
 
 /// Otherwise the mount would send the rest again and again. On a slow link that takes longer than
@@ -178,7 +172,7 @@ fn a_deadlock_is_no_loss() {
 #[test]
 fn a_log_is_executed_at_once_while_the_replicas_remove_what_others_have_left() {
     let mut scene = Scene::new();
-    let host = &mut scene.world.host;
+    let host = &mut scene.rig.host;
     (host.session, host.checked) = (SessionId(9), false);
     let large = host.make(create(ROOT, "large", 0o644)).ino;
     (0..20_000).for_each(|block| drop(host.order(write(large, block << 15, "x")).unwrap()));
@@ -189,58 +183,57 @@ fn a_log_is_executed_at_once_while_the_replicas_remove_what_others_have_left() {
 
     (0..200).for_each(|_| scene.write(1));
     let flush = scene.begin_flush(scene.file);
-    let (log, answer) = scene.execute();
-    scene.answer(log, Ok(answer));
-    assert_eq!((scene.world.unsent(0), scene.result(flush)), (0, DONE));
-    let removed = before - scene.world.host.tree.memory();
+    let log = scene.execute();
+    scene.rig.deliver(log);
+    assert_eq!((scene.rig.unsent(0), scene.rig.ended(flush)), (0, DONE));
+    let removed = before - scene.rig.host.tree.memory();
     assert!(removed > 10 * of_one_operation, "a log removes as much as many operations");
 }
 
 #[test]
 fn a_log_is_executed_at_once_if_it_removes_contents_that_the_mount_has_not_copied() {
-    let mut world = World::new(2);
-    let top = world.make(0, mkdir(ROOT, "top", 0o755));
-    let file = world.make(1, create(top, "file", 0o644));
-    world.host.checked = false;
+    let mut rig = Rig::holders(2);
+    let top = rig.ino(0, mkdir(ROOT, "top", 0o755));
+    let file = rig.ino(1, create(top, "file", 0o644));
+    rig.host.checked = false;
     for at in 0..60 {
-        let ino = world.host.make(create(top, &format!("old{at}"), 0o644)).ino;
-        (0..256).for_each(|block| drop(world.host.order(write(ino, block << 15, "x")).unwrap()));
+        let ino = rig.host.make(create(top, &format!("old{at}"), 0o644)).ino;
+        (0..256).for_each(|block| drop(rig.host.order(write(ino, block << 15, "x")).unwrap()));
     }
-    world.now += 6 * super::SECOND;
-    world.fill(top, 0..10);
-    assert_eq!(world.flush(0, top), Ok(Response::Done));
-    world.unanswered = Some(Vec::new());
-    (0..60).for_each(|at| drop(world.root(0, unlink(top, &format!("old{at}"))).unwrap()));
-    assert_eq!(world.unsent(0), 60);
+    rig.now += 6 * SECOND;
+    rig.fill(top, 0..10);
+    assert_eq!(rig.flush(0, top), Ok(Response::Done));
+    rig.hold(ALL);
+    (0..60).for_each(|at| drop(rig.root(0, unlink(top, &format!("old{at}"))).unwrap()));
+    assert_eq!(rig.unsent(0), 60);
 
-    let (mut scene, mut sent) = (Scene { world, top, file }, 0);
+    let (mut scene, mut sent) = (Scene { rig, top, file }, 0);
     let flush = scene.begin_flush(top);
-    while let Some((_, call)) = scene.world.unanswered.as_ref().unwrap().first() {
-        if let Operation::Log { entries, .. } = Call::decode(call).unwrap().operation {
+    while let Some(request) = scene.rig.unexecuted() {
+        if let Operation::Log { entries, .. } = &scene.rig.requests[request].operation {
             sent += entries.len();
         }
-        let (request, answer) = scene.execute();
-        scene.answer(request, Ok(answer));
+        scene.rig.deliver(request);
     }
-    assert_eq!((scene.result(flush), sent), (DONE, 60));
+    assert_eq!((scene.rig.ended(flush), sent), (DONE, 60));
 }
 
 #[test]
 fn the_runs_of_write_backs_do_not_cut_the_log() {
-    let mut world = World::new(1);
-    let top = world.make(0, mkdir(ROOT, "top", 0o755));
-    let ino = world.make(0, create(top, "mapped", 0o644));
+    let mut rig = Rig::holders(1);
+    let top = rig.ino(0, mkdir(ROOT, "top", 0o755));
+    let ino = rig.ino(0, create(top, "mapped", 0o644));
     // This also shows the mount that its link carries what follows.
-    world.root(0, write(ino, 0, vec![0; 400 << 10])).unwrap();
-    world.flush(0, ino).unwrap();
+    rig.root(0, write(ino, 0, vec![0; 400 << 10])).unwrap();
+    rig.flush(0, ino).unwrap();
     for byte in 1..=16 {
         let (runs, data) = (vec![(1, 1); 1024], vec![byte; 1024].into());
-        world.root(0, Operation::WriteBack { ino, offset: 0, runs, data }).unwrap();
+        rig.root(0, Operation::WriteBack { ino, offset: 0, runs, data }).unwrap();
     }
-    assert_eq!(world.unsent(0), 16);
-    world.unanswered = Some(Vec::new());
-    world.begin_flush(0, ino);
-    let first = Call::decode(&world.unanswered.unwrap()[0].1).unwrap();
-    let Operation::Log { entries, .. } = first.operation else { panic!("it is no log") };
+    assert_eq!(rig.unsent(0), 16);
+    rig.hold(ALL);
+    rig.begin_flush(0, ino);
+    let first = &rig.requests[rig.all_held()[0]];
+    let Operation::Log { entries, .. } = &first.operation else { panic!("it is no log") };
     assert_eq!(entries.len(), 16);
 }

@@ -1,12 +1,11 @@
 //! Delegations of large files and large trees.
 
-use bftfs_fs::{Allocation, Call, Ino, Operation, ROOT, Response, Sought, Touch};
-use bftfs_proto::client::How;
+use bftfs_fs::{Allocation, Ino, Operation, ROOT, Response, Sought, Touch};
 use fastrand::Rng;
 
 use super::turns::{old_tree, round_trips};
-use super::{SECOND, World};
 use crate::harness::{Host, create, lookup, mkdir, truncate, unlink, write};
+use crate::rig::{ALL, NONE, Rig, SECOND};
 
 const MIB: u64 = 1 << 20;
 
@@ -14,58 +13,58 @@ fn read(ino: Ino, offset: u64, length: u32) -> Operation {
     Operation::Read { ino, offset, length, touch: Touch::Never }
 }
 
-/// A world whose first mount holds a directory with a file of so many MiB, of which it has nothing.
-fn holder_of_a_file(mebibytes: u64) -> (World, Ino) {
-    let mut world = World::with_memory(2, 64 * MIB);
-    let (_, files) = old_tree(&mut world, 2);
+/// A rig whose first mount holds a directory with a file of so many MiB, of which it has nothing.
+fn holder_of_a_file(mebibytes: u64) -> (Rig, Ino) {
+    let mut rig = Rig::with_memory(2, 64 * MIB);
+    let (_, files) = old_tree(&mut rig, 2);
     for half in 0..2 * mebibytes {
-        world.root(1, write(files[0], half * MIB / 2, vec![7; 1 << 19])).unwrap();
+        rig.root(1, write(files[0], half * MIB / 2, vec![7; 1 << 19])).unwrap();
     }
-    world.root(0, Operation::Getattr { ino: files[0] }).unwrap();
-    world.now += 6 * SECOND;
-    round_trips(&mut world, (0..8).map(|_| write(files[1], 0, "x")));
-    assert_eq!(world.delegations(0), 1);
-    world.received = 0;
-    (world, files[0])
+    rig.root(0, Operation::Getattr { ino: files[0] }).unwrap();
+    rig.now += 6 * SECOND;
+    round_trips(&mut rig, (0..8).map(|_| write(files[1], 0, "x")));
+    assert_eq!(rig.delegations(0), 1);
+    rig.received = 0;
+    (rig, files[0])
 }
 
 #[test]
 fn appending_to_a_log_that_another_mount_follows_copies_only_its_end() {
-    let (mut world, log) = holder_of_a_file(9);
-    let before = world.mounts[0].client.status().local;
+    let (mut rig, log) = holder_of_a_file(9);
+    let before = rig.files(0).status().local;
     for _ in 0..50 {
         for _ in 0..20 {
-            world.now += SECOND / 20;
+            rig.now += SECOND / 20;
             let line = Operation::Write { ino: log, offset: 0, append: true, data: "line".into() };
-            world.root(0, line).unwrap();
+            rig.root(0, line).unwrap();
         }
-        world.root(1, Operation::Getattr { ino: log }).unwrap();
+        rig.root(1, Operation::Getattr { ino: log }).unwrap();
     }
-    assert!(world.mounts[0].client.status().local - before > 500, "most were written behind");
-    assert!(world.received < 1000 * 500, "{} bytes for 1000 lines", world.received);
-    let end = world.root(1, read(log, 9 * MIB, 1 << 20));
+    assert!(rig.files(0).status().local - before > 500, "most were written behind");
+    assert!(rig.received < 1000 * 500, "{} bytes for 1000 lines", rig.received);
+    let end = rig.root(1, read(log, 9 * MIB, 1 << 20));
     assert_eq!(end, Ok(Response::Data("line".repeat(1000).into_bytes().into())));
 }
 
 #[test]
 fn a_holder_reads_a_large_file_in_few_round_trips_and_once() {
-    let (mut world, file) = holder_of_a_file(12);
-    let trips = round_trips(&mut world, (0..12 * 128).map(|at| read(file, at * 8192, 8192)));
+    let (mut rig, file) = holder_of_a_file(12);
+    let trips = round_trips(&mut rig, (0..12 * 128).map(|at| read(file, at * 8192, 8192)));
     assert!(trips <= 10, "{trips}");
-    assert!((12 << 20..13 << 20).contains(&world.received), "{}", world.received);
-    assert_eq!(world.delegations(0), 1);
+    assert!((12 << 20..13 << 20).contains(&rig.received), "{}", rig.received);
+    assert_eq!(rig.delegations(0), 1);
 
-    let (mut world, file) = holder_of_a_file(12);
-    round_trips(&mut world, [9, 2, 7, 4].map(|at| read(file, at * MIB, 100)).into_iter());
-    assert!(world.received < 5 * (32 << 10), "{} bytes at random places", world.received);
+    let (mut rig, file) = holder_of_a_file(12);
+    round_trips(&mut rig, [9, 2, 7, 4].map(|at| read(file, at * MIB, 100)).into_iter());
+    assert!(rig.received < 5 * (32 << 10), "{} bytes at random places", rig.received);
 }
 
 #[test]
 fn lost_writes_to_a_file_that_was_copied_in_part_are_rescued() {
-    let (mut world, file) = holder_of_a_file(2);
-    world.root(0, write(file, MIB + 5, "new")).unwrap();
-    world.step(0, |client, now, cache| client.abandon(now, cache));
-    let rescue = &world.mounts[0].rescues[0];
+    let (mut rig, file) = holder_of_a_file(2);
+    rig.root(0, write(file, MIB + 5, "new")).unwrap();
+    rig.step(0, |client, now, cache| client.abandon(now, cache));
+    let rescue = &rig.rescues[0];
     assert!(rescue.files().all(|whole| whole.ino != file), "the rest would look like zeros");
     let mut block = vec![7; 32 << 10];
     block[5..8].copy_from_slice(b"new");
@@ -94,45 +93,39 @@ fn any_use(rng: &mut Rng, ino: Ino) -> Operation {
 #[test]
 fn a_file_that_is_copied_in_parts_is_what_one_file_service_makes_of_it() {
     for seed in 0..30 {
-        let (mut rng, mut world) = (Rng::with_seed(seed), World::with_memory(2, 64 * MIB));
-        let (_, files) = old_tree(&mut world, 2);
+        let (mut rng, mut rig) = (Rng::with_seed(seed), Rig::with_memory(2, 64 * MIB));
+        let (_, files) = old_tree(&mut rig, 2);
         let mut host = Host::new();
         host.checked = false;
         let alone = host.make(create(ROOT, "file", 0o644)).ino;
         host.order(write(alone, 0, vec![7; 6000])).unwrap();
-        let mut late = Vec::new();
         for step in 0..120 {
             let at = usize::from(step < 60);
-            world.now += if step == 60 { 6 * SECOND } else { SECOND / 100 };
+            rig.now += if step == 60 { 6 * SECOND } else { SECOND / 100 };
             let expected = host.order(any_use(&mut rng.clone(), alone));
-            world.unanswered = Some(Vec::new());
-            let ticket = world.begin(at, any_use(&mut rng, files[0]));
-            while world.result(at, ticket).is_none() || !late.is_empty() && step == 59 {
-                for (request, call) in world.unanswered.replace(Vec::new()).unwrap() {
-                    late.push((request, world.replicas(at, &call, How::Read)));
+            rig.hold(ALL);
+            let ticket = rig.begin(at, any_use(&mut rng, files[0]));
+            loop {
+                while let Some(request) = rig.unexecuted() {
+                    rig.execute(request);
+                    rig.nudge();
                 }
-                if late.is_empty() {
-                    world.unanswered = None;
-                    world.pass_time();
-                    world.unanswered = Some(Vec::new());
-                    continue;
+                let late = rig.all_held();
+                if rig.ended(ticket).is_some() && (late.is_empty() || step != 59) {
+                    break;
+                } else if late.is_empty() {
+                    rig.hold(NONE);
+                    rig.pass_time();
+                    rig.hold(ALL);
+                } else {
+                    rig.deliver(late[rng.usize(..late.len())]);
                 }
-                let (request, result) = late.remove(rng.usize(..late.len()));
-                world.step(at, |client, now, cache| {
-                    client.answered(now, request, Ok(result), cache);
-                });
             }
-            for (request, call) in world.unanswered.take().unwrap() {
-                late.push((request, world.replicas(at, &call, How::Read)));
+            rig.hold(NONE);
+            if step < 60 || step == 119 {
+                rig.resume();
             }
-            for (request, result) in
-                late.drain(..if step < 60 || step == 119 { late.len() } else { 0 })
-            {
-                world.step(at, |client, now, cache| {
-                    client.answered(now, request, Ok(result), cache);
-                });
-            }
-            match (world.result(at, ticket).unwrap(), expected) {
+            match (rig.ended(ticket).unwrap(), expected) {
                 (
                     Ok(Response::Written { attributes: a, .. }),
                     Ok(Response::Written { attributes: b, .. }),
@@ -143,12 +136,12 @@ fn a_file_that_is_copied_in_parts_is_what_one_file_service_makes_of_it() {
                 (found, expected) => assert!(found == expected, "seed {seed}, step {step}"),
             }
             if step == 59 {
-                world.root(0, Operation::Getattr { ino: files[0] }).unwrap();
+                rig.root(0, Operation::Getattr { ino: files[0] }).unwrap();
             }
         }
-        assert!(world.mounts[0].client.status().local > 0, "seed {seed} wrote nothing behind");
+        assert!(rig.files(0).status().local > 0, "seed {seed} wrote nothing behind");
         for offset in [0, MIB, 2 * MIB] {
-            let found = world.root(1, read(files[0], offset, 1 << 20));
+            let found = rig.root(1, read(files[0], offset, 1 << 20));
             assert!(found == host.order(read(alone, offset, 1 << 20)), "seed {seed}");
         }
     }
@@ -156,13 +149,13 @@ fn a_file_that_is_copied_in_parts_is_what_one_file_service_makes_of_it() {
 
 /// The round trips in which the first mount removes a tree that the second has made.
 fn removal_of(files: u32) -> u32 {
-    let mut world = World::with_memory(2, 256 * MIB);
-    world.host.checked = false;
-    let top = world.make(1, mkdir(ROOT, "top", 0o755));
-    (0..files).for_each(|name| _ = world.make(1, create(top, &name.to_string(), 0o644)));
-    world.root(0, lookup(top, "0")).unwrap();
-    world.now += 6 * SECOND;
-    round_trips(&mut world, (0..files).map(|name| unlink(top, &name.to_string())))
+    let mut rig = Rig::with_memory(2, 256 * MIB);
+    rig.host.checked = false;
+    let top = rig.ino(1, mkdir(ROOT, "top", 0o755));
+    (0..files).for_each(|name| _ = rig.ino(1, create(top, &name.to_string(), 0o644)));
+    rig.root(0, lookup(top, "0")).unwrap();
+    rig.now += 6 * SECOND;
+    round_trips(&mut rig, (0..files).map(|name| unlink(top, &name.to_string())))
 }
 
 #[test]
@@ -175,28 +168,27 @@ fn ten_times_the_files_are_removed_in_no_more_than_ten_times_the_round_trips() {
 /// waiting, each with those that were acknowledged and not confirmed. `change` gets the file and
 /// the number of the change.
 fn logs_of(changes: u64, change: impl Fn(Ino, u64) -> Operation) -> Vec<(usize, u64)> {
-    let mut world = World::with_memory(1, 1 << 30);
-    world.host.checked = false;
-    let top = world.make(0, mkdir(ROOT, "top", 0o755));
-    let file = world.make(0, create(top, "file", 0o644));
-    world.root(0, truncate(file, 1 << 40)).unwrap();
-    world.flush(0, file).unwrap();
-    world.unanswered = Some(Vec::new());
+    let mut rig = Rig::with_memory(1, 1 << 30);
+    rig.host.checked = false;
+    let top = rig.ino(0, mkdir(ROOT, "top", 0o755));
+    let file = rig.ino(0, create(top, "file", 0o644));
+    rig.root(0, truncate(file, 1 << 40)).unwrap();
+    rig.flush(0, file).unwrap();
+    rig.hold(ALL);
     for at in 0..changes {
-        world.begin(0, change(file, at));
+        rig.begin(0, change(file, at));
     }
-    let (flush, mut logs) = (world.begin_flush(0, file), Vec::new());
-    while world.result(0, flush).is_none() || world.unsent(0) > 0 {
-        let sent = world.unanswered.replace(Vec::new()).unwrap();
+    let (flush, mut logs) = (rig.begin_flush(0, file), Vec::new());
+    while rig.ended(flush).is_none() || rig.unsent(0) > 0 {
+        let sent = rig.all_held();
         if sent.is_empty() {
-            world.pass_time();
+            rig.pass_time();
         }
-        for (request, call) in sent {
-            if let Operation::Log { entries, .. } = Call::decode(&call).unwrap().operation {
-                logs.push((entries.len(), world.unsent(0)));
+        for request in sent {
+            if let Operation::Log { entries, .. } = &rig.requests[request].operation {
+                logs.push((entries.len(), rig.unsent(0)));
             }
-            let result = world.replicas(0, &call, How::Ordered);
-            world.step(0, |client, now, cache| client.answered(now, request, Ok(result), cache));
+            rig.deliver(request);
         }
     }
     logs

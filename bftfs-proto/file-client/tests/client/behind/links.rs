@@ -2,13 +2,12 @@
 
 use std::collections::VecDeque;
 
-use bftfs_fs::{Ino, Operation, Outcome, RETURN_NANOS_MAX, ROOT, Response, decode_outcome};
-use bftfs_proto::client::{Failure, How};
+use bftfs_fs::{Call, Ino, Operation, Outcome, RETURN_NANOS_MAX, ROOT, Response, decode_outcome};
+use bftfs_proto::client::Failure;
 use bftfs_proto::config::BULK_BYTES;
-use bytes::Bytes;
 
-use super::{SECOND, World};
-use crate::harness::{create, encode, mkdir, name, write};
+use crate::harness::{create, mkdir, name, root, write};
+use crate::rig::{ALL, Rig, SECOND};
 
 /// Bytes a second that a link of 1 Mbit/s carries to each of four replicas.
 const MBIT: u64 = 1_000_000 / 8 / 4;
@@ -16,13 +15,15 @@ const TICK: u64 = SECOND / 200;
 
 /// A mount with a file in a delegated directory, behind a link that small requests pass at once.
 struct Link {
-    world: World,
+    rig: Rig,
     file: Ino,
     /// Bytes a second; 0 if nothing passes.
     rate: u64,
     /// Large requests, with the bytes of each that are left.
-    queue: VecDeque<(u64, Bytes, u64)>,
-    small: Vec<(u64, Bytes)>,
+    queue: VecDeque<(usize, u64)>,
+    small: Vec<usize>,
+    /// The first request that has not reached the link.
+    next: usize,
     /// Bytes of writes that have returned.
     acknowledged: u64,
     /// Bytes of all requests.
@@ -31,55 +32,49 @@ struct Link {
 
 impl Link {
     fn new(rate: u64) -> Self {
-        let mut world = World::with_memory(1, u64::MAX);
-        let top = world.make(0, mkdir(ROOT, "top", 0o755));
-        let file = world.make(0, create(top, "file", 0o644));
-        assert_eq!(world.flush(0, file), Ok(Response::Done));
-        (world.unanswered, world.host.checked) = (Some(Vec::new()), false);
-        let (queue, small) = (VecDeque::new(), Vec::new());
-        Self { world, file, rate, queue, small, acknowledged: 0, sent: 0 }
+        let mut rig = Rig::with_memory(1, u64::MAX);
+        let top = rig.ino(0, mkdir(ROOT, "top", 0o755));
+        let file = rig.ino(0, create(top, "file", 0o644));
+        assert_eq!(rig.flush(0, file), Ok(Response::Done));
+        rig.hold(ALL);
+        rig.host.checked = false;
+        let (queue, small, next) = (VecDeque::new(), Vec::new(), rig.requests.len());
+        Self { rig, file, rate, queue, small, next, acknowledged: 0, sent: 0 }
     }
 
     fn tick(&mut self) {
-        self.world.now += TICK;
-        for (request, call) in self.world.unanswered.replace(Vec::new()).unwrap() {
-            self.sent += call.len() as u64;
-            match call.len() {
-                0..=BULK_BYTES => self.small.push((request, call)),
-                bytes => self.queue.push_back((request, call, bytes as u64)),
+        self.rig.now += TICK;
+        for request in self.next..self.rig.requests.len() {
+            let bytes = self.rig.requests[request].encoded.len();
+            (self.sent, self.next) = (self.sent + bytes as u64, request + 1);
+            match bytes {
+                0..=BULK_BYTES => self.small.push(request),
+                _ => self.queue.push_back((request, bytes as u64)),
             }
         }
         let mut arrived = if self.rate > 0 { std::mem::take(&mut self.small) } else { Vec::new() };
         let mut bytes = self.rate * TICK / SECOND;
-        while let Some((request, call, left)) = self.queue.pop_front_if(|it| it.2 <= bytes) {
+        while let Some((request, left)) = self.queue.pop_front_if(|it| it.1 <= bytes) {
             bytes -= left;
-            arrived.push((request, call));
+            arrived.push(request);
         }
-        self.queue.front_mut().into_iter().for_each(|(.., left)| *left -= bytes);
-        for (request, call) in arrived {
-            let result = self.world.replicas(0, &call, How::Ordered);
-            self.world
-                .step(0, |client, now, cache| client.answered(now, request, Ok(result), cache));
-        }
-        self.world.step(0, |client, now, cache| {
-            if client.poll_timeout().is_some_and(|due| due <= now) {
-                client.on_timeout(now, cache);
-            }
-        });
+        self.queue.front_mut().into_iter().for_each(|(_, left)| *left -= bytes);
+        arrived.into_iter().for_each(|request| self.rig.deliver(request));
+        self.rig.settle();
     }
 
     fn begin(&mut self, operation: Operation) -> u64 {
-        self.world.begin(0, operation)
+        self.rig.begin(0, operation)
     }
 
     /// Makes a file that is not delegated.
     fn outside(&mut self) -> Ino {
-        self.world.host.make(create(ROOT, "outside", 0o644)).ino
+        self.rig.host.make(create(ROOT, "outside", 0o644)).ino
     }
 
     fn end(&mut self, ticket: u64) -> Result<Outcome, Failure> {
         loop {
-            if let Some(result) = self.world.mounts[0].results.remove(&ticket) {
+            if let Some(result) = self.rig.result(ticket) {
                 return result;
             }
             self.tick();
@@ -88,12 +83,12 @@ impl Link {
 
     /// Writes for so long. Returns the most bytes that were acknowledged and not at the replicas.
     fn write(&mut self, bytes: usize, nanos: u64) -> u64 {
-        let (end, mut most) = (self.world.now + nanos, 0);
-        while self.world.now < end {
+        let (end, mut most) = (self.rig.now + nanos, 0);
+        while self.rig.now < end {
             let ticket = self.begin(write(self.file, 0, vec![7; bytes]));
             assert!(self.end(ticket).unwrap().is_ok());
             self.acknowledged += bytes as u64;
-            most = most.max(self.world.mounts[0].client.status().unsent_bytes);
+            most = most.max(self.rig.files(0).status().unsent_bytes);
         }
         most
     }
@@ -105,11 +100,11 @@ fn a_mount_acknowledges_what_its_link_carries_in_about_a_second_and_keeps_the_li
         [(1, 4 << 10), (1, 1 << 20), (20, 128 << 10), (50, 1 << 20), (200, 64 << 10)]
     {
         let mut link = Link::new(mbit * MBIT);
-        let (most, took) = (link.write(bytes, 20 * SECOND), link.world.now);
+        let (most, took) = (link.write(bytes, 20 * SECOND), link.rig.now);
         assert!(most <= link.rate * 2, "{mbit} Mbit/s, writes of {bytes}: {most} bytes unsent");
         let carried = link.rate * took / SECOND;
         assert!(link.acknowledged >= carried * 3 / 4, "{mbit} Mbit/s, writes of {bytes}");
-        assert_eq!(link.world.mounts[0].lost, 0);
+        assert_eq!(link.rig.mounts[0].lost, 0);
     }
 }
 
@@ -129,9 +124,9 @@ fn a_flush_outlasts_its_patience_while_a_link_that_slowed_fiftyfold_carries_the_
     let mut link = Link::new(50 * MBIT);
     link.write(1 << 20, 5 * SECOND);
     link.rate = MBIT;
-    let (began, ticket) = (link.world.now, link.world.begin_flush(0, ROOT));
+    let (began, ticket) = (link.rig.now, link.rig.begin_flush(0, ROOT));
     assert_eq!(link.end(ticket), Ok(Ok(Response::Done)));
-    let took = link.world.now - began;
+    let took = link.rig.now - began;
     assert!((30 * SECOND..RETURN_NANOS_MAX / 2).contains(&took), "{took} ns");
 }
 
@@ -139,22 +134,22 @@ fn a_flush_outlasts_its_patience_while_a_link_that_slowed_fiftyfold_carries_the_
 fn without_a_quorum_every_call_that_waits_for_the_log_fails_in_time() {
     let mut link = Link::new(0);
     let file = link.file;
-    let (began, large) = (link.world.now, write(file, 0, vec![7; 100_000]));
+    let (began, large) = (link.rig.now, write(file, 0, vec![7; 100_000]));
     let tickets = [
         link.begin(large.clone()),
         link.begin(large),
-        link.world.begin_flush(0, file),
+        link.rig.begin_flush(0, file),
         link.begin(create(ROOT, "elsewhere", 0o644)),
         link.begin(Operation::Statfs),
         link.begin(crate::harness::rmdir(ROOT, "top")),
     ];
     assert_eq!(tickets.map(|ticket| link.end(ticket)), [const { Err(Failure::Deadline) }; 6]);
-    assert!((30 * SECOND..31 * SECOND).contains(&(link.world.now - began)));
+    assert!((30 * SECOND..31 * SECOND).contains(&(link.rig.now - began)));
     // What was executed is still sent, and nothing else.
     link.rate = 100 * MBIT;
-    let ticket = link.world.begin_flush(0, file);
+    let ticket = link.rig.begin_flush(0, file);
     assert_eq!(link.end(ticket), Ok(Ok(Response::Done)));
-    assert_eq!((link.world.host.names(ROOT).len(), link.sent / 100_000), (1, 1));
+    assert_eq!((link.rig.host.names(ROOT).len(), link.sent / 100_000), (1, 1));
 }
 
 #[test]
@@ -162,10 +157,10 @@ fn a_call_that_is_withdrawn_while_it_waits_is_not_executed() {
     let mut link = Link::new(MBIT);
     link.begin(write(link.file, 0, "text"));
     let ticket = link.begin(create(ROOT, "elsewhere", 0o644));
-    link.world.step(0, |client, _, _| client.withdraw(ticket));
+    link.rig.step(0, |client, _, _| client.withdraw(ticket));
     assert_eq!(link.end(ticket), Err(Failure::Deadline));
     (0..SECOND / TICK).for_each(|_| link.tick());
-    assert_eq!((link.world.unsent(0), link.world.host.names(ROOT).len()), (0, 1));
+    assert_eq!((link.rig.unsent(0), link.rig.host.names(ROOT).len()), (0, 1));
 }
 
 #[test]
@@ -174,11 +169,11 @@ fn small_changes_are_sent_once() {
     let (top, mut bytes) = (Ino(link.file.0 - 1), 0);
     for at in 0..10_000 {
         let operation = create(top, &format!("{at:0100}"), 0o644);
-        bytes += encode(operation.clone()).len() as u64;
+        bytes += Call { credentials: root(), operation: operation.clone() }.encode().len() as u64;
         let ticket = link.begin(operation);
         link.end(ticket).unwrap().unwrap();
     }
-    let ticket = link.world.begin_flush(0, ROOT);
+    let ticket = link.rig.begin_flush(0, ROOT);
     link.end(ticket).unwrap().unwrap();
     assert!(link.sent < bytes * 5 / 4, "{} bytes for {bytes}", link.sent);
 }
@@ -193,7 +188,7 @@ fn writes_that_come_at_once_wait_as_long_as_the_link_carries_those_before_them()
         for ticket in tickets {
             assert!(link.end(ticket).is_ok(), "delegated: {is_delegated}, write {ticket}");
         }
-        assert!(link.world.now > 250 * SECOND);
+        assert!(link.rig.now > 250 * SECOND);
     }
 }
 
@@ -205,9 +200,9 @@ fn a_log_does_not_queue_behind_many_large_writes_to_other_files() {
     (0..32).for_each(|_| _ = link.begin(write(outside, 0, vec![7; 1_000_000])));
     link.tick();
     (0..2).for_each(|_| _ = link.begin(write(link.file, 0, vec![7; BULK_BYTES + 1])));
-    let (began, ticket) = (link.world.now, link.world.begin_flush(0, ROOT));
+    let (began, ticket) = (link.rig.now, link.rig.begin_flush(0, ROOT));
     assert_eq!(link.end(ticket), Ok(Ok(Response::Done)));
-    assert!(link.world.now - began < 20 * SECOND, "two of them take 16 s");
+    assert!(link.rig.now - began < 20 * SECOND, "two of them take 16 s");
 }
 
 #[test]
@@ -217,6 +212,6 @@ fn the_result_of_a_change_that_was_executed_and_timed_out_comes_late() {
     link.begin(write(outside, 0, vec![7; 1_000_000]));
     let ticket = link.begin(Operation::Unlink { parent: top, name: name("file"), keep: true });
     assert_eq!(link.end(ticket), Err(Failure::Deadline));
-    let late: Vec<_> = link.world.mounts[0].late.iter().map(decode_outcome).collect();
+    let late: Vec<_> = link.rig.mounts[0].late.iter().map(decode_outcome).collect();
     assert_eq!(late, [Ok(Ok(Response::Removed { kept: Some(link.file) }))]);
 }

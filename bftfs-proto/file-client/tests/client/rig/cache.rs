@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::ops::Bound::Included;
 
-use bftfs_file_client::AnswerStore;
 use bftfs_proto::caching::{CacheView, Known, KnownResult};
 use bytes::Bytes;
 
@@ -31,6 +30,11 @@ impl Cache {
         self.expected.values_mut().for_each(|known| known.retain(is_true));
     }
 
+    pub(super) fn bytes(&self) -> usize {
+        let results = self.entries.values().map(|known| &known.result);
+        results.map(|(KnownResult::Bytes(bytes) | KnownResult::SameAs(bytes))| bytes.len()).sum()
+    }
+
     fn find(&self, key: &[u8]) -> Option<Bytes> {
         match &self.entries.get(key)?.result {
             KnownResult::Bytes(result) => Some(result.clone()),
@@ -39,7 +43,7 @@ impl Cache {
     }
 }
 
-impl CacheView for &Cache {
+impl CacheView for Cache {
     fn get(&mut self, key: &[u8]) -> Option<Bytes> {
         self.find(key)
     }
@@ -47,15 +51,5 @@ impl CacheView for &Cache {
     fn last_within(&mut self, first: &[u8], last: &[u8]) -> Option<(Bytes, Option<Bytes>)> {
         let mut within = self.entries.range::<[u8], _>((Included(first), Included(last)));
         within.next_back().map(|(key, _)| (key.clone(), self.find(key)))
-    }
-}
-
-impl AnswerStore for Cache {
-    fn lookup(&self, key: &Bytes) -> Option<Bytes> {
-        self.find(key)
-    }
-
-    fn read_cache(&self, read: &mut dyn FnMut(&mut dyn CacheView) -> bool) {
-        read(&mut &*self);
     }
 }
