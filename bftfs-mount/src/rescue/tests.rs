@@ -1,14 +1,18 @@
 //! Rescues of a holder whose log never reaches the file service.
 
+use std::collections::VecDeque;
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _, symlink};
 use std::path::{Path, PathBuf};
 
-use bftfs_file_client::{AnswerStore, BehindSettings, FileClient, FileOutput};
+use bftfs_file_client::{
+    AgreementClient, BehindSettings, ClientHost, FileClient, FileOutput, HostOutput,
+};
 use bftfs_fs::{Call, Credentials, FileSystem, Ino, LEVEL, Operation, ROOT, RenameMode, Response};
-use bftfs_proto::client::How;
+use bftfs_proto::caching::CacheView;
+use bftfs_proto::client::{ClientInput, ClientOutput, How};
 use bftfs_proto::service::{Context, Service as _};
 use bftfs_proto::types::{ClientId, Mono, Now, Seq, SessionId, Wall};
 use bftfs_state::Tree;
@@ -21,20 +25,37 @@ const NOW: Now = Now { mono: Mono(1), wall: Wall(1 << 60) };
 const CONTEXT: Context =
     Context { client: ClientId(1), session: SessionId(1), time: NOW.wall, seq: Seq(0) };
 
-/// A cache that has every answer of the replicas.
-struct Cache<'a>(&'a FileSystem, &'a Tree);
+/// Replicas that answer at once, and a cache that has all their answers.
+struct Replicas {
+    service: FileSystem,
+    tree: Tree,
+    outputs: VecDeque<ClientOutput>,
+}
 
-impl AnswerStore for Cache<'_> {
-    fn lookup(&self, key: &Bytes) -> Option<Bytes> {
-        let Self(service, tree) = self;
-        Some(service.query(tree, &CONTEXT, key)?.result.to_bytes())
+impl AgreementClient for Replicas {
+    fn handle(&mut self, _: Now, input: ClientInput) {
+        let ClientInput::Submit { ticket, operation, .. } = input else { return };
+        let result = self.service.execute(&mut self.tree, &CONTEXT, &operation, &mut Vec::new());
+        self.outputs.push_back(ClientOutput::Complete { ticket, result: Ok(result.to_bytes()) });
     }
+
+    fn poll_output(&mut self) -> Option<ClientOutput> {
+        self.outputs.pop_front()
+    }
+
+    fn poll_timeout(&self) -> Option<Mono> {
+        None
+    }
+
+    fn lookup(&mut self, _: Mono, key: &Bytes) -> Option<Bytes> {
+        Some(self.service.query(&self.tree, &CONTEXT, key)?.result.to_bytes())
+    }
+
+    fn read_cache(&mut self, _: Mono, _: &mut dyn FnMut(&mut dyn CacheView) -> bool) {}
 }
 
 struct Holder {
-    service: FileSystem,
-    tree: Tree,
-    mount: FileClient,
+    host: ClientHost<Replicas>,
     top: Ino,
 }
 
@@ -45,7 +66,9 @@ impl Holder {
         service.begin_at_level(&mut tree, LEVEL);
         let (commit_nanos, patience_nanos, bytes_max) = (1 << 40, 1 << 40, 1 << 30);
         let settings = BehindSettings { delegates: true, commit_nanos, patience_nanos, bytes_max };
-        let mut holder = Self { service, tree, mount: FileClient::new(settings), top: ROOT };
+        let replicas = Replicas { service, tree, outputs: VecDeque::new() };
+        let host = ClientHost::new(replicas, FileClient::new(settings), u64::MAX);
+        let mut holder = Self { host, top: ROOT };
         holder.call(Operation::Null);
         holder.top = holder.mkdir(ROOT, b"top");
         holder
@@ -53,14 +76,10 @@ impl Holder {
 
     /// No time passes, so the log is not sent.
     fn call(&mut self, operation: Operation) -> Response {
-        let Self { service, tree, mount, .. } = self;
-        let call = Call { credentials: Credentials::default(), operation };
-        let mut answer = mount.submit(NOW, 1, (call, How::Ordered), &Cache(service, tree));
-        while let Some(output) = mount.poll_output() {
-            if let FileOutput::Send { request, operation, .. } = output {
-                let result = service.execute(tree, &CONTEXT, &operation, &mut Vec::new());
-                mount.answered(NOW.mono, request, Ok(result.to_bytes()), &Cache(service, tree));
-            } else if let FileOutput::Complete { result, .. } = output {
+        let call = (Call { credentials: Credentials::default(), operation }, How::Ordered);
+        let mut answer = self.host.with_files(NOW, |files, of| files.submit(NOW, 1, call, of));
+        while let Some(output) = self.host.poll_output(NOW) {
+            if let HostOutput::Files(FileOutput::Complete { result, .. }) = output {
                 answer = result.ok();
             }
         }
@@ -84,10 +103,10 @@ impl Holder {
     }
 
     fn lose(mut self) -> Box<Rescue> {
-        self.mount.abandon(NOW.mono, &Cache(&self.service, &self.tree));
-        let mut outputs = std::iter::from_fn(|| self.mount.poll_output());
+        self.host.with_files(NOW, |files, cache| files.abandon(NOW.mono, cache));
+        let mut outputs = std::iter::from_fn(|| self.host.poll_files());
         let rescue = outputs.find_map(|output| match output {
-            FileOutput::Rescue(rescue) => Some(rescue),
+            HostOutput::Files(FileOutput::Rescue(rescue)) => Some(rescue),
             _ => None,
         });
         rescue.expect("changes were not sent")
