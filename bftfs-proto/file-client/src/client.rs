@@ -189,7 +189,7 @@ impl FileClient {
     }
 
     /// The next notice. Drain to `None` after each input.
-    pub fn poll_notice(&mut self) -> Option<Notice> {
+    pub(crate) fn poll_notice(&mut self) -> Option<Notice> {
         self.session.notices.pop_front()
     }
 
@@ -204,20 +204,6 @@ impl FileClient {
     ) -> Option<Outcome> {
         self.behind.set_clock(now);
         sources::submit(&mut self.behind, now.mono, ticket, (call, how), cache)
-    }
-
-    /// The answer to a read that leaves atime alone, if the cache has it. For callers that would
-    /// otherwise submit a larger read.
-    pub fn cached_contents(
-        &self,
-        who: &Credentials,
-        (ino, offset, length): (Ino, u64, u32),
-        cache: &dyn AnswerStore,
-    ) -> Option<Bytes> {
-        if self.owns(ino) || self.behind.appends.has(ino) {
-            return None;
-        }
-        cache.contents(who, None, (ino, offset, length))
     }
 
     /// The attributes of a directory as [`FileCall::Resolve`] gives them, if the cache has them
@@ -237,7 +223,7 @@ impl FileClient {
     }
 
     /// The result of a [`FileOutput::Send`].
-    pub fn answered(
+    pub(crate) fn answered(
         &mut self,
         now: Mono,
         request: u64,
@@ -269,7 +255,7 @@ impl FileClient {
     }
 
     /// The time of [`Self::poll_timeout`] has come.
-    pub fn on_timeout(&mut self, now: Mono, cache: &dyn AnswerStore) {
+    pub(crate) fn on_timeout(&mut self, now: Mono, cache: &dyn AnswerStore) {
         self.behind.on_timeout(now, cache);
         self.step(now, cache, |step| step.on_timeout(now));
     }
@@ -303,7 +289,7 @@ impl FileClient {
     }
 
     /// The next output, in order. Drain to `None` after each input.
-    pub fn poll_output(&mut self) -> Option<FileOutput> {
+    pub(crate) fn poll_output(&mut self) -> Option<FileOutput> {
         self.session.collect(&mut self.behind);
         self.session.outputs.pop_front()
     }
@@ -320,7 +306,7 @@ impl FileClient {
         }
     }
 
-    /// When [`Self::on_timeout`] is due.
+    /// When its next timer is due.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Mono> {
         self.behind.poll_timeout().into_iter().chain(self.session.poll_timeout()).min()
@@ -336,11 +322,6 @@ impl FileClient {
     #[must_use]
     pub fn are_apart(&self, one: Ino, other: Ino) -> bool {
         self.behind.home_of(one) != self.behind.home_of(other)
-    }
-
-    /// See [`WriteBehind::tell_lost`].
-    pub fn tell_lost(&mut self, ino: Ino) -> bool {
-        self.behind.tell_lost(ino)
     }
 
     /// See [`WriteBehind::losses`].

@@ -164,7 +164,7 @@ pub enum FileCall {
     Resolve(Call),
 }
 
-/// What a driver should know or do. See [`super::FileClient::poll_notice`].
+/// What a driver should know or do.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Notice {
     /// Somebody asks whether a locked file is still open. Pass on all closes that programs have

@@ -232,9 +232,8 @@ fn a_quorum_of_replicas_reclaims_what_a_silent_mount_holds() {
     assert_eq!(errno(rig.flush(0, file)), Errno::EIO);
     assert_eq!(rig.flush(0, file), Ok(Response::Done), "the program knows");
     assert_eq!(rig.mounts[0].lost, 2);
-    // Closing a file tells it too.
-    let told = [(); 2].map(|()| rig.files_mut(0).tell_lost(other));
-    assert_eq!(told, [true, false]);
+    // Each file is told by itself.
+    assert_eq!([(); 2].map(|()| rig.flush(0, other)), [Err(Errno::EIO), Ok(Response::Done)]);
 }
 
 #[test]

@@ -20,10 +20,6 @@ fn read(rig: &mut Rig, who: &Credentials, ino: Ino, offset: u64, length: u32) ->
     outcome
 }
 
-fn cached(rig: &mut Rig, who: &Credentials, range: (Ino, u64, u32)) -> Option<Bytes> {
-    rig.step(0, |client, _, cache| client.cached_contents(who, range, cache))
-}
-
 fn data(outcome: Outcome) -> Bytes {
     let Ok(Response::Data(data)) = outcome else { panic!("{outcome:?}") };
     data.to_bytes()
@@ -76,10 +72,10 @@ fn users_and_ranges_share_one_copy_but_not_the_right_to_read() {
         "it is not copied"
     );
     assert_eq!(read(&mut rig, &other, ino, 0, 1 << 16), Err(Errno::EACCES));
-    assert_eq!(cached(&mut rig, &other, (ino, 0, 9)), None);
     drop(read(&mut rig, &member, ino, 0, 1 << 16));
-    assert_eq!(cached(&mut rig, &member, (ino, 9_001, 4096)), Some(part));
+    assert_eq!(data(read(&mut rig, &member, ino, 9_001, 4096)), part);
     assert_eq!(rig.requests.len(), 3);
+    assert_eq!(read(&mut rig, &other, ino, 0, 9), Err(Errno::EACCES));
     assert!(rig.cached_bytes(0) < 10_100);
 }
 
