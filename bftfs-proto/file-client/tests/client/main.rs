@@ -22,6 +22,7 @@ mod overlaps;
 mod paths;
 mod pieces;
 mod reads;
+mod refusals;
 mod renewal;
 mod retention;
 mod rig;
