@@ -15,7 +15,7 @@ use crate::objects;
 use crate::operation::{Balance, OPERATION_STEPS_MAX, Rule};
 
 /// A limit, or a small one in the package `bftfs-fs-small`, whose tests must reach it.
-pub const fn limit(usual: u64, small: u64) -> u64 {
+pub const fn limit<T: Copy>(usual: T, small: T) -> T {
     if matches!(env!("CARGO_PKG_NAME").as_bytes(), b"bftfs-fs-small") { small } else { usual }
 }
 

@@ -5,6 +5,7 @@ use alloc::vec::Vec;
 use core::ops::Range;
 
 use bftfs_fs::internals::LOG_STEPS_MAX;
+use bftfs_fs::internals::limit;
 use bftfs_fs::{Call, Credentials, Ino, Logged, Operation, WRITE_BYTES_MAX};
 use bftfs_proto::client::Failure;
 use bftfs_proto::config::OPERATION_BYTES_MAX;
@@ -16,8 +17,7 @@ use super::rewrites::Rewrites;
 
 /// The size of the largest encoded call that fits into a log. A write of
 /// [`WRITE_BYTES_MAX`] by a user with many groups does not.
-pub const CALL_BYTES_MAX: usize =
-    if cfg!(test) { 48 << 10 } else { OPERATION_BYTES_MAX - LOG_HEADER_BYTES };
+pub const CALL_BYTES_MAX: usize = limit(OPERATION_BYTES_MAX - LOG_HEADER_BYTES, 48 << 10);
 /// Room in a log for its first number and for the delegations that it returns.
 const LOG_HEADER_BYTES: usize = 1024;
 

@@ -40,7 +40,7 @@ use crate::state::{Delegated, Reach, Reader, Writer, limit};
 /// The most numbers that one operation takes.
 pub const NUMBERS_AT_ONCE: u64 = 8;
 /// Delegations of one session.
-pub const DELEGATIONS_MAX: u32 = if cfg!(test) { 3 } else { 64 };
+pub const DELEGATIONS_MAX: u32 = limit(64, 3);
 /// The bytes that are set aside for each holder.
 pub const UNSENT_BYTES_MAX: u64 = limit(64 << 20, 256 << 10);
 /// The inodes that are set aside for each holder.

@@ -24,7 +24,7 @@ use crate::errno::Errno;
 use crate::files::inode::check_regular;
 use crate::layout::{self, FILE_BYTES_MAX, Inode};
 use crate::operation::{Lock, LockClass, LockKind, Outcome, Response};
-use crate::state::{Reader, Writer};
+use crate::state::{Reader, Writer, limit};
 
 pub(crate) use self::claim::{Claim, Owner};
 pub use self::doubt::LockNudge;
@@ -34,7 +34,7 @@ pub(crate) use self::record::Record;
 pub const FILE_LOCKS_MAX: usize = 1024;
 /// Maximum number of locks and waits of one session. A user other than root may have at most as
 /// many as are left.
-pub const SESSION_LOCKS_MAX: usize = if cfg!(test) { 6 } else { 8192 };
+pub const SESSION_LOCKS_MAX: usize = limit(8192, 6);
 /// Maximum number of waits of one session. Waits of one owner for one file count once.
 pub const SESSION_WAITS_MAX: usize = 1024;
 /// Owners and waits that the search for a deadlock visits. A longer cycle is not found.

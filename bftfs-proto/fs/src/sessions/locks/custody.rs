@@ -24,11 +24,11 @@ use crate::layout::{self, FILE_BYTES_MAX, Inode, one, table};
 use crate::level::{Feature, has};
 use crate::operation::{Outcome, Response};
 use crate::sessions::ranges::Ranges;
-use crate::state::{Reader, Writer};
+use crate::state::{Reader, Writer, limit};
 
 /// The most locks that a mount keeps itself. The replicas take so many back whatever their own
 /// limits are, and give no custody to a session that has more.
-pub const CUSTODY_LOCKS_MAX: usize = if cfg!(test) { 4 } else { 512 };
+pub const CUSTODY_LOCKS_MAX: usize = limit(512, 4);
 /// Custodies of one session.
 const CUSTODIES_MAX: usize = 8;
 /// More than the encoding of one lock takes, in bytes.
