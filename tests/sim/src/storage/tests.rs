@@ -33,6 +33,7 @@ fn stop_until_it_lags(world: &mut StorageWorld, nanos: u64) {
 fn i55_excuses_a_disk_that_fills_with_what_its_replica_has_missed() {
     for seed in 1..=3 {
         let mut world = two_small_disks(seed);
+        world.machines[1].device.files().total_bytes = 3200 * KIB;
         world.run(SECOND / 2).unwrap();
         (world.machines[0].process, world.machines[0].due) = (None, u64::MAX);
         reach(&mut world, "disk 1 fills", |it| it.machines[1].is_overfull).unwrap();
