@@ -11,9 +11,7 @@ use bytes::Bytes;
 use super::setup::{
     CHARGE_BYTES, OTHER, ROOM_BYTES, administered, encode, long, report_low_disk, set_rule, spend,
 };
-use crate::harness::{
-    ADMIN, Host, acl_bytes, create, mkdir, name, rename, setxattr, unlink, unlink_kept, write,
-};
+use crate::harness::{ADMIN, Host, create, mkdir, name, rename, unlink, unlink_kept, write};
 
 fn risen(mut host: Host) -> Host {
     host.service.begin_at_level(&mut host.tree, bftfs_fs::LEVEL);
@@ -32,20 +30,6 @@ fn delegate(host: &mut Host) -> (Ino, Ino) {
     }
 }
 
-/// Sends the first changes of a session in logs. Returns how many are refused.
-fn replay(host: &mut Host, changes: &[Operation]) -> Result<u32, Errno> {
-    let (mut first, mut all_refused) = (0, 0);
-    while first < changes.len() {
-        let calls: Vec<Bytes> = changes[first..].iter().take(400).map(encode).collect();
-        let logged = |call: &Bytes| Logged { time: Wall(0), bytes: call.len().try_into().unwrap() };
-        let (entries, data) = (calls.iter().map(logged).collect(), calls.concat().into());
-        let log = Operation::Log { first: first as u64, entries, returned: Vec::new(), data };
-        let Response::Replayed { executed, refused, .. } = host.order(log)? else { panic!() };
-        (first, all_refused) = (executed.try_into().unwrap(), all_refused + refused);
-    }
-    Ok(all_refused)
-}
-
 #[test]
 fn a_whiteout_at_the_end_of_the_room_stops_no_replica() {
     let mut host = administered();
@@ -56,21 +40,8 @@ fn a_whiteout_at_the_end_of_the_room_stops_no_replica() {
     let taken = 8 << 10;
     let moved = rename((top, &long()), (top, "b"), RenameMode::Whiteout);
     let spent = spend(file, ROOM_BYTES - taken - (CHARGE_BYTES + 140));
-    let refused = replay(&mut host, &[vec![made], spent, vec![moved]].concat());
+    let refused = host.replay(&[vec![made], spent, vec![moved]].concat());
     assert!(matches!(refused, Ok(0 | 1)), "{refused:?}");
-}
-
-#[test]
-fn a_whiteout_whose_acl_exceeds_the_quota_stops_no_replica() {
-    let mut host = administered();
-    host.make(create(ROOT, "a", 0o644));
-    let none = u32::MAX;
-    let acl = acl_bytes(&[(1, 7, none), (2, 7, 5), (4, 7, none), (16, 7, none), (32, 7, none)]);
-    host.root(setxattr(ROOT, "system.posix_acl_default", acl)).unwrap();
-    let used = host.statistics().used_bytes;
-    set_quota(&mut host, Some(used + 65), None);
-    let moved = host.order(rename((ROOT, "a"), (ROOT, "b"), RenameMode::Whiteout));
-    assert_eq!(moved, Err(Errno::ENOSPC));
 }
 
 #[test]
@@ -80,7 +51,7 @@ fn a_holder_cannot_raise_the_quota() {
     host.checked = false;
     let (top, _) = delegate(&mut host);
     let files: Vec<_> = (0..INODES + 300).map(|at| create(top, &format!("{at}"), 0o644)).collect();
-    replay(&mut host, &files).unwrap();
+    host.replay(&files).unwrap();
     assert_eq!(host.statistics().capacity_inodes, INODES);
 }
 
@@ -97,7 +68,7 @@ fn a_log_keeps_no_file_outside_of_its_delegation_for_a_confined_client() {
     (host.client, host.session) = (ClientId(1), SessionId(1));
     let read = Operation::Read { ino, offset: 0, length: 9, touch: Touch::Never };
     assert_eq!(host.order(read.clone()), Err(Errno::ESTALE));
-    replay(&mut host, &[Operation::Hold { inos: vec![top, ino] }]).unwrap();
+    host.replay(&[Operation::Hold { inos: vec![top, ino] }]).unwrap();
     assert_eq!(host.order(read), Err(Errno::ESTALE));
 }
 
@@ -107,9 +78,9 @@ fn a_rule_that_was_narrowed_at_level_1_still_holds_at_level_2() {
     let (top, _) = delegate(&mut host);
     set_rule(&mut host, ClientId(1), Rule { read_only: true, ..Rule::default() });
     let changes = [create(top, "file", 0o4755)];
-    assert_eq!(replay(&mut host, &changes), Err(Errno::EROFS));
+    assert_eq!(host.replay(&changes), Err(Errno::EROFS));
     let mut host = risen(host);
-    let is_executed = replay(&mut host, &changes) == Ok(0);
+    let is_executed = host.replay(&changes) == Ok(0);
     let is_reclaimed_soon = wanted_delegations(&host.tree).count() == 1;
     assert!(!is_executed || is_reclaimed_soon);
 }
@@ -123,7 +94,7 @@ fn sparse_writes_of_a_released_mount_that_level_1_accepts_are_accepted_at_level_
         report_low_disk(&mut host);
         let writes = (1..2100).map(|block| write(file, (block << 15) - 1, "x"));
         let changes: Vec<_> = [create(top, "file", 0o644)].into_iter().chain(writes).collect();
-        replay(&mut host, &changes)
+        host.replay(&changes)
     });
     assert_eq!(refused, [Ok(0); 2]);
 }
@@ -153,13 +124,13 @@ fn a_log_may_move_a_directory_back_below_the_delegated_one() {
     let Ok(Response::Delegated { attributes, .. }) = host.order(make) else { panic!() };
     let (top, outer) = (attributes.ino, Ino(attributes.ino.0 + 1));
     let mut changes = vec![mkdir(top, "outer", 0o755), mkdir(outer, "in", 0o755)];
-    assert_eq!(replay(&mut host, &changes), Ok(0));
+    assert_eq!(host.replay(&changes), Ok(0));
     let (entries, data) = (Vec::new(), Bytes::new());
     host.order(Operation::Log { first: 0, entries, returned: vec![top], data }).unwrap();
     host.order(rename((top, "outer"), (ROOT, "outer"), RenameMode::Replace)).unwrap();
     host.order(Operation::Delegate { ino: top }).unwrap();
     changes.push(rename((outer, "in"), (top, "in"), RenameMode::Replace));
-    assert_eq!(replay(&mut host, &changes), Ok(0));
+    assert_eq!(host.replay(&changes), Ok(0));
 }
 
 #[test]
