@@ -14,7 +14,8 @@ fn hold(holder: &ClientHandle, name: &'static str) -> (Ino, Receiver<()>) {
         panic!("the directory is not delegated")
     };
     let (nudged, nudges) = mpsc::channel();
-    let is_it = move |event: &ClientEvent| matches!(event, ClientEvent::Nudge(it) if nudged_delegation(it) == Some(attributes.ino));
+    let top = Some(attributes.ino);
+    let is_it = move |it: &_| matches!(it, ClientEvent::Nudge(it) if nudged_delegation(it) == top);
     let events = holder.connection().events();
     std::thread::spawn(move || events.iter().filter(is_it).try_for_each(|_| nudged.send(())));
     (attributes.ino, nudges)

@@ -57,7 +57,7 @@ pub use self::log::{CALL_BYTES_MAX, write_bytes_max};
 pub use self::rescue::Rescue;
 pub(crate) use self::route::Route;
 
-use crate::AnswerStore;
+use crate::cache::AnswerStore;
 
 use self::appends::Appends;
 use self::cold::Ages;

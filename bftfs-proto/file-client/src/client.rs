@@ -21,13 +21,12 @@ use bytes::Bytes;
 
 use crate::behind::output::FileOutput;
 use crate::behind::{BehindSettings, BehindStatus, Rescue, WriteBehind};
+use crate::cache::AnswerStore;
 
 pub use self::calls::{FileCall, Notice, OpenId, ReadPolicy, UNKNOWN_GROUPS};
 #[cfg(feature = "faults")]
 pub use self::faults::FileFault;
 pub use self::session::{is_of_snapshots, lists_snapshots};
-pub use self::sources::AnswerStore;
-pub(crate) use self::sources::NoCache;
 
 use self::session::{Session, Step};
 

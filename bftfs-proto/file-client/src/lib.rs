@@ -11,16 +11,18 @@ extern crate bftfs_fs_small as bftfs_fs;
 extern crate std;
 
 mod behind;
+mod cache;
 mod client;
 mod host;
 mod rate;
 
 pub use behind::output::FileOutput;
 pub use behind::{BehindSettings, BehindStatus, CALL_BYTES_MAX, Rescue, write_bytes_max};
+pub use cache::AnswerStore;
 #[cfg(feature = "faults")]
 pub use client::FileFault;
 pub use client::{
-    AnswerStore, FileCall, FileClient, Notice, OpenId, ReadPolicy, UNKNOWN_GROUPS, is_of_snapshots,
+    FileCall, FileClient, Notice, OpenId, ReadPolicy, UNKNOWN_GROUPS, is_of_snapshots,
     lists_snapshots,
 };
 pub use host::{AgreementClient, ClientHost, FILE_TICKETS, HostOutput};

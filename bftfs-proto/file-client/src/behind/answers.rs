@@ -5,7 +5,7 @@ use bftfs_proto::client::Failure;
 use bftfs_proto::types::Mono;
 use bytes::Bytes;
 
-use crate::AnswerStore;
+use crate::cache::AnswerStore;
 
 use super::held::Held;
 use super::output::FileOutput;

@@ -26,7 +26,7 @@ use bftfs_proto::client::{Failure, How};
 use bftfs_proto::types::Mono;
 use bytes::Bytes;
 
-use crate::client::{AnswerStore, NoCache};
+use crate::cache::{AnswerStore, NoCache};
 
 use self::batch::{Batch, Parts};
 use self::run::Run;

@@ -6,13 +6,15 @@
 use alloc::vec::Vec;
 use core::ops::Range;
 
-use bftfs_fs::internals::{BLOCK_BYTES, Ranges, Record, TURN_NANOS, continuation, decode_records};
+use bftfs_fs::internals::{
+    BLOCK_BYTES, DelegatedRecord, Ranges, TURN_NANOS, continuation, decode_records,
+};
 use bftfs_fs::{Errno, Ino, Operation, Response};
 use bftfs_proto::client::{Failure, How};
 use bftfs_proto::types::Mono;
 use bytes::Bytes;
 
-use crate::AnswerStore;
+use crate::cache::AnswerStore;
 
 use super::absent::Asked;
 use super::answers::outcome_of;
@@ -311,7 +313,7 @@ impl WriteBehind {
     }
 }
 
-fn records_in(result: &Result<Bytes, Failure>) -> Option<Vec<Record>> {
+fn records_in(result: &Result<Bytes, Failure>) -> Option<Vec<DelegatedRecord>> {
     let Ok(Response::Data(data)) = outcome_of(result)? else { return None };
     decode_records(&data.to_bytes())
 }

@@ -7,9 +7,9 @@ use alloc::vec::Vec;
 use core::ops::Range;
 
 use bftfs_fs::internals::{
-    Admitted, BLOCK_BYTES, Circumstances, Delegated, Dentry, FileLocks, Inode, NUMBERS_AT_ONCE,
-    REMOVED_BLOCKS_MAX, Ranges, Reach, Record, SUPERBLOCK_KEY, Superblock, continuation, execute,
-    execute_within, layout, new_top, query, ranges, swap_next_number, table,
+    Admitted, BLOCK_BYTES, Circumstances, Delegated, DelegatedRecord, Dentry, FileLocks, Inode,
+    NUMBERS_AT_ONCE, REMOVED_BLOCKS_MAX, Ranges, Reach, SUPERBLOCK_KEY, Superblock, continuation,
+    execute, execute_within, layout, new_top, query, ranges, swap_next_number, table,
 };
 use bftfs_fs::{
     Allocation, Attributes, COPY_BYTES_MAX, Call, Errno, FileSystem, FileType, Ino, Operation,
@@ -154,7 +154,7 @@ impl Held {
     }
 
     /// Adds records that were copied. With `is_last`, those of all files are here.
-    pub(super) fn insert(&mut self, records: Vec<Record>, is_last: bool) {
+    pub(super) fn insert(&mut self, records: Vec<DelegatedRecord>, is_last: bool) {
         for (key, value) in records {
             self.tree.insert(&key, value);
         }
@@ -176,7 +176,7 @@ impl Held {
         &mut self,
         ino: Ino,
         asked: Range<u64>,
-        records: Vec<Record>,
+        records: Vec<DelegatedRecord>,
     ) -> Range<u64> {
         let index = |key: &[u8]| layout::split_two(key).map(|(_, index)| index);
         let end = continuation(&records).and_then(|key| index(&key)).map_or(asked.end, |it| it + 1);

@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 
 use bftfs_fs::{Ino, Operation, ROOT, Response, encode_outcome};
 
-use crate::AnswerStore;
+use crate::cache::AnswerStore;
 
 use super::log::{Entry, Log};
 use super::output::FileOutput;

@@ -7,7 +7,7 @@ use bftfs_fs::internals::{encode_call, holds};
 use bftfs_fs::{Call, Ino, Operation, Outcome, Response};
 use bftfs_proto::client::{Failure, How};
 
-use crate::AnswerStore;
+use crate::cache::AnswerStore;
 
 use super::{Request, Submission, WriteBehind};
 

@@ -10,7 +10,7 @@ use bftfs_fs::{Call, Errno, Ino, Operation, Outcome, ROOT, Response, access, dec
 use bftfs_proto::client::How;
 use bytes::Bytes;
 
-use crate::AnswerStore;
+use crate::cache::AnswerStore;
 
 use super::absent::ALL;
 use super::cold::Way;

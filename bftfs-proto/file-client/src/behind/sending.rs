@@ -7,7 +7,7 @@ use bftfs_fs::{Ino, Response};
 use bftfs_proto::client::{Failure, How};
 use bytes::Bytes;
 
-use crate::AnswerStore;
+use crate::cache::AnswerStore;
 
 use super::answers::outcome_of;
 use super::held::Held;

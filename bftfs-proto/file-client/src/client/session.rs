@@ -50,10 +50,10 @@ use bytes::Bytes;
 
 use crate::behind::WriteBehind;
 use crate::behind::output::FileOutput;
+use crate::cache::AnswerStore;
 
 use super::calls::{Notice, OpenId};
 use super::faults::FileFault;
-use super::sources::AnswerStore;
 
 pub use self::snapshots::{is_of_snapshots, lists_snapshots};
 

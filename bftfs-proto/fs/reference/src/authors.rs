@@ -3,7 +3,7 @@
 
 use bftfs_fs::{Allocation, Effect, FileType, Ino, Operation, Time};
 
-use super::{Circumstances, Reference};
+use super::{Occasion, Reference};
 
 /// The first offset, whether the file was made with those bytes, the client, the user and the time.
 type Stamp = (u64, bool, u32, u32, Time);
@@ -37,7 +37,7 @@ fn first_written(operation: &Operation) -> Option<(Ino, u64)> {
 
 impl Reference {
     /// Looks at all retained files after an operation, before their sizes are noted.
-    pub(crate) fn note_authors(&mut self, at: Circumstances<'_>, operation: &Operation) {
+    pub(crate) fn note_authors(&mut self, at: Occasion<'_>, operation: &Operation) {
         if operation.effect() != Effect::Changes {
             return;
         }

@@ -4,7 +4,7 @@
 use bftfs_fs::{Credentials, Errno, FileType, Ino, ROOT, Time};
 use bytes::Bytes;
 
-use super::{Circumstances, Reference, when};
+use super::{Occasion, Reference, when};
 
 impl Reference {
     /// Whether the retained directory of a file is append-only, and its grace in seconds.
@@ -132,7 +132,7 @@ impl Reference {
 
     pub(crate) fn erase(
         &mut self,
-        at: Circumstances<'_>,
+        at: Occasion<'_>,
         path: &Bytes,
         meant: Ino,
     ) -> Result<(), Errno> {

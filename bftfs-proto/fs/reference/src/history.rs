@@ -9,7 +9,7 @@ use bftfs_fs::history::HistoryChange;
 use bftfs_fs::{Credentials, Errno, Ino, Operation, Outcome, Response, Time};
 use bytes::Bytes;
 
-use super::{Circumstances, File, Reference, may, when};
+use super::{File, Occasion, Reference, may, when};
 
 #[derive(Clone, Debug)]
 struct Snapshot {
@@ -63,7 +63,7 @@ impl Reference {
         Some(Self { files, ..Self::new(0, 0, 0) })
     }
 
-    pub(crate) fn read_at(&self, at: Circumstances<'_>, operation: &Operation) -> Outcome {
+    pub(crate) fn read_at(&self, at: Occasion<'_>, operation: &Operation) -> Outcome {
         let (number, read) = operation.split_at().ok_or(Errno::EROFS)?;
         self.snapshot(number).ok_or(Errno::ESTALE)?.perform(at, &read)
     }
@@ -86,11 +86,7 @@ impl Reference {
         Ok(Response::Snapshots(found))
     }
 
-    pub(crate) fn change_history(
-        &mut self,
-        at: Circumstances<'_>,
-        change: &HistoryChange,
-    ) -> Outcome {
+    pub(crate) fn change_history(&mut self, at: Occasion<'_>, change: &HistoryChange) -> Outcome {
         if self.history.snapshots.is_empty() && self.history.periods.is_empty() {
             self.report_history(at.now);
         }

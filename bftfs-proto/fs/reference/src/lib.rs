@@ -159,7 +159,7 @@ fn legal(name: &Bytes) -> Result<(), Errno> {
 
 /// The circumstances of an operation.
 #[derive(Clone, Copy, Debug)]
-pub struct Circumstances<'a> {
+pub struct Occasion<'a> {
     /// The user on whose behalf it is executed.
     pub who: &'a Credentials,
     /// Its session.
@@ -187,7 +187,7 @@ impl Reference {
             reservations: reservations::Reservations::default(),
         };
         let root = Credentials::default();
-        let at = Circumstances { who: &root, session: 0, now: Time::default() };
+        let at = Occasion { who: &root, session: 0, now: Time::default() };
         new.add_file(at, FileType::Directory, mode, 0, 1);
         new
     }
@@ -301,7 +301,7 @@ impl Reference {
     }
 
     /// Handles the loss of a name, which may be the last one of the file.
-    fn settle(&mut self, at: Circumstances<'_>, ino: u64, keep: bool) -> Outcome {
+    fn settle(&mut self, at: Occasion<'_>, ino: u64, keep: bool) -> Outcome {
         self.at(ino).stat.ctime = at.now;
         if self.stat(ino).nlink > 0 {
             return Ok(Response::Removed { kept: None });
@@ -319,7 +319,7 @@ impl Reference {
 
     fn add_file(
         &mut self,
-        at: Circumstances<'_>,
+        at: Occasion<'_>,
         kind: FileType,
         mut mode: u16,
         rdev: u32,
@@ -378,7 +378,7 @@ impl Reference {
 
     fn make(
         &mut self,
-        at: Circumstances<'_>,
+        at: Occasion<'_>,
         (dir, name): (Ino, &Bytes),
         (kind, mode, rdev): (FileType, u32, u32),
         target: &[u8],
@@ -453,7 +453,7 @@ impl Reference {
 
     fn rename(
         &mut self,
-        at: Circumstances<'_>,
+        at: Occasion<'_>,
         (from, name): (Ino, &Bytes),
         (to, new_name): (Ino, &Bytes),
         mode: RenameMode,
@@ -514,7 +514,7 @@ impl Reference {
     }
 
     /// The bytes of the ACL that a whiteout inherits in this directory.
-    fn whiteout_bytes(&self, at: Circumstances<'_>, dir: Ino) -> u64 {
+    fn whiteout_bytes(&self, at: Occasion<'_>, dir: Ino) -> u64 {
         let Some(default) = &self.files[&dir.0].default_acl else { return 0 };
         let mut after = self.clone();
         let ino = after.add_file(at, FileType::CharDevice, 0, 0, dir.0);

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use bftfs_fs::{FileType, Ino, Response};
 
-use super::{Circumstances, Reference};
+use super::{Occasion, Reference};
 
 /// The longest time that a file is in limbo, in seconds.
 const LONGEST: i64 = 90;
@@ -52,7 +52,7 @@ impl Reference {
         }
     }
 
-    pub(crate) fn subscribe(&mut self, at: Circumstances<'_>, seen: u64) -> Response {
+    pub(crate) fn subscribe(&mut self, at: Occasion<'_>, seen: u64) -> Response {
         let limbo = &mut self.limbo;
         limbo.clock += (at.now.sec - limbo.moved).min(1);
         limbo.moved = at.now.sec;
@@ -68,7 +68,7 @@ impl Reference {
         Response::Unlinked { seen, inos, more: false }
     }
 
-    pub(crate) fn hold(&mut self, at: Circumstances<'_>, inos: &[Ino]) -> Response {
+    pub(crate) fn hold(&mut self, at: Occasion<'_>, inos: &[Ino]) -> Response {
         let mut held = inos.to_vec();
         held.retain(|ino| {
             let regular = |file: &super::File| file.stat.kind == FileType::Regular;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bftfs_fs::{Errno, FileType, Ino, Lock, LockKind, Outcome, Response};
 
-use super::{Circumstances, File, Reference, may, owner, readable, when};
+use super::{File, Occasion, Reference, may, owner, readable, when};
 
 /// A session and the number of the owner in it.
 type Owner = (u64, u64);
@@ -118,14 +118,14 @@ impl Locks {
     }
 }
 
-fn usable(at: Circumstances<'_>, file: &File) -> Result<(), Errno> {
+fn usable(at: Occasion<'_>, file: &File) -> Result<(), Errno> {
     readable(file)?;
     let any = [1, 2, 4].into_iter().any(|mask| may(at.who, file, mask).is_ok());
     when(Errno::EACCES, !owner(at.who, file) && !any)
 }
 
 impl Reference {
-    pub(super) fn cancel_lock(&mut self, at: Circumstances<'_>, ino: Ino, lock: &Lock) -> Outcome {
+    pub(super) fn cancel_lock(&mut self, at: Occasion<'_>, ino: Ino, lock: &Lock) -> Outcome {
         when(Errno::EINVAL, lock.kind == LockKind::Unlock)?;
         let granted = |held: &Lock| {
             held.kind == lock.kind && held.start <= lock.start && lock.end <= held.end
@@ -137,19 +137,14 @@ impl Reference {
         Ok(if held && !waited { Response::Locked { any: true } } else { Response::Done })
     }
 
-    pub(super) fn release_locks(
-        &mut self,
-        at: Circumstances<'_>,
-        ino: Ino,
-        owner: u64,
-    ) -> Response {
+    pub(super) fn release_locks(&mut self, at: Occasion<'_>, ino: Ino, owner: u64) -> Response {
         self.locks.release(|file, other| (file, other) == (ino.0, (at.session, owner)));
         Response::Done
     }
 
     pub(super) fn set_lock(
         &mut self,
-        at: Circumstances<'_>,
+        at: Occasion<'_>,
         ino: Ino,
         lock: &Lock,
         wait: bool,
@@ -183,7 +178,7 @@ impl Reference {
         Ok(Response::Waiting)
     }
 
-    pub(super) fn get_lock(&self, at: Circumstances<'_>, ino: Ino, lock: &Lock) -> Outcome {
+    pub(super) fn get_lock(&self, at: Occasion<'_>, ino: Ino, lock: &Lock) -> Outcome {
         let me = (at.session, lock.owner);
         let file = self.file(ino)?;
         readable(file)?;

@@ -6,16 +6,14 @@ use bftfs_fs::{
 };
 use bytes::Bytes;
 
-use super::{
-    Circumstances, File, Reference, in_group, may, owner, readable, strip_privileges, when,
-};
+use super::{File, Occasion, Reference, in_group, may, owner, readable, strip_privileges, when};
 
 impl Reference {
     /// Executes an operation.
     ///
     /// The model has neither limits on the size of calls nor a registry of clients. Its snapshots
     /// take no room, and it has no schedules.
-    pub fn perform(&mut self, at: Circumstances<'_>, operation: &Operation) -> Outcome {
+    pub fn perform(&mut self, at: Occasion<'_>, operation: &Operation) -> Outcome {
         self.caller.1 = at.session;
         self.end_graces(at.now);
         let outcome = self.charged(operation, |model| model.dispatch(at, operation));
@@ -25,7 +23,7 @@ impl Reference {
     }
 
     #[expect(clippy::too_many_lines, reason = "a table: one arm for each operation")]
-    fn dispatch(&mut self, at: Circumstances<'_>, operation: &Operation) -> Outcome {
+    fn dispatch(&mut self, at: Occasion<'_>, operation: &Operation) -> Outcome {
         let who = at.who;
         match operation {
             Operation::Null => Ok(Response::Done),
@@ -162,7 +160,7 @@ impl Reference {
     }
 
     /// Answers an operation without ordering; `None` if it has to be ordered.
-    pub fn query(&mut self, at: Circumstances<'_>, operation: &Operation) -> Option<Outcome> {
+    pub fn query(&mut self, at: Occasion<'_>, operation: &Operation) -> Option<Outcome> {
         let changes = match operation.effect() {
             Effect::Reads => false,
             Effect::ReadsAndMayTouch => matches!(
@@ -193,7 +191,7 @@ impl Reference {
         })
     }
 
-    fn readlink(&mut self, at: Circumstances<'_>, ino: Ino, touch: Touch) -> Outcome {
+    fn readlink(&mut self, at: Occasion<'_>, ino: Ino, touch: Touch) -> Outcome {
         let target = self.file(ino)?.target.clone();
         when(Errno::EINVAL, target.is_empty())?;
         self.touch(ino, at.now, touch);
@@ -202,7 +200,7 @@ impl Reference {
 
     fn read(
         &mut self,
-        at: Circumstances<'_>,
+        at: Occasion<'_>,
         ino: Ino,
         (offset, length): (u64, u32),
         touch: Touch,
@@ -220,7 +218,7 @@ impl Reference {
 
     fn readdir(
         &mut self,
-        at: Circumstances<'_>,
+        at: Occasion<'_>,
         ino: Ino,
         (cookie, bytes_max, plus): (u64, u32, bool),
         touch: Touch,
@@ -236,7 +234,7 @@ impl Reference {
 
     fn mknod(
         &mut self,
-        at: Circumstances<'_>,
+        at: Occasion<'_>,
         place: (Ino, &Bytes),
         (kind, mode, rdev): (FileType, u32, u32),
     ) -> Outcome {
@@ -248,7 +246,7 @@ impl Reference {
         self.make(at, place, (kind, mode, if device { rdev } else { 0 }), b"")
     }
 
-    fn release(&mut self, at: Circumstances<'_>, inos: &[Ino]) -> Response {
+    fn release(&mut self, at: Occasion<'_>, inos: &[Ino]) -> Response {
         for ino in inos {
             self.kept.remove(&(at.session, ino.0));
             if let Some(file) = self.files.get_mut(&ino.0) {
@@ -259,13 +257,7 @@ impl Reference {
         Response::Done
     }
 
-    fn create_existing(
-        &mut self,
-        at: Circumstances<'_>,
-        ino: u64,
-        mask: u8,
-        truncate: bool,
-    ) -> Outcome {
+    fn create_existing(&mut self, at: Occasion<'_>, ino: u64, mask: u8, truncate: bool) -> Outcome {
         match self.files[&ino].stat.kind {
             FileType::Regular => self.open(at, Ino(ino), mask, truncate),
             FileType::Directory => Err(Errno::EISDIR),
@@ -275,7 +267,7 @@ impl Reference {
 
     fn remove(
         &mut self,
-        at: Circumstances<'_>,
+        at: Occasion<'_>,
         dir: Ino,
         name: &Bytes,
         directory: bool,
@@ -306,7 +298,7 @@ impl Reference {
         })
     }
 
-    fn open(&mut self, at: Circumstances<'_>, ino: Ino, mask: u8, truncate: bool) -> Outcome {
+    fn open(&mut self, at: Occasion<'_>, ino: Ino, mask: u8, truncate: bool) -> Outcome {
         let file = self.file(ino)?;
         let mask = if truncate { mask | 2 } else { mask };
         when(Errno::EISDIR, file.is_dir() && mask & 2 != 0)?;
@@ -320,7 +312,7 @@ impl Reference {
         self.reply(ino.0)
     }
 
-    fn cut(&mut self, at: Circumstances<'_>, ino: Ino, size: u64) -> Result<(), Errno> {
+    fn cut(&mut self, at: Occasion<'_>, ino: Ino, size: u64) -> Result<(), Errno> {
         if size != self.file(ino)?.size {
             self.may_change_from(ino, size)?;
             self.may_become(ino, size, self.file(ino)?.held())?;
@@ -335,13 +327,7 @@ impl Reference {
         Ok(())
     }
 
-    fn setattr(
-        &mut self,
-        at: Circumstances<'_>,
-        ino: Ino,
-        set: &SetAttributes,
-        open: bool,
-    ) -> Outcome {
+    fn setattr(&mut self, at: Occasion<'_>, ino: Ino, set: &SetAttributes, open: bool) -> Outcome {
         let file = self.file(ino)?;
         let stat = file.stat;
         let owns = owner(at.who, file);
@@ -409,7 +395,7 @@ impl Reference {
         self.reply(ino.0)
     }
 
-    fn link(&mut self, at: Circumstances<'_>, ino: Ino, dir: Ino, name: &Bytes) -> Outcome {
+    fn link(&mut self, at: Occasion<'_>, ino: Ino, dir: Ino, name: &Bytes) -> Outcome {
         let is_dir = self.file(ino)?.is_dir();
         self.find_free(at.who, dir, name)?;
         when(Errno::EPERM, is_dir)?;
@@ -421,13 +407,7 @@ impl Reference {
         self.reply(ino.0)
     }
 
-    fn write(
-        &mut self,
-        at: Circumstances<'_>,
-        ino: Ino,
-        offset: Option<u64>,
-        data: &Bytes,
-    ) -> Outcome {
+    fn write(&mut self, at: Occasion<'_>, ino: Ino, offset: Option<u64>, data: &Bytes) -> Outcome {
         let file = self.file(ino)?;
         readable(file)?;
         when(Errno::EACCES, !owner(at.who, file) && may(at.who, file, 2).is_err())?;

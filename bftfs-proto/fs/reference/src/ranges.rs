@@ -4,13 +4,13 @@ use std::ops::Range;
 
 use bftfs_fs::{Allocation, COPY_BYTES_MAX, Errno, Ino, Outcome, Response, Sought, Touch};
 
-use super::{BLOCK, Circumstances, File, Reference, may, owner, readable, strip_privileges, when};
+use super::{BLOCK, File, Occasion, Reference, may, owner, readable, strip_privileges, when};
 
-fn may_read(at: Circumstances<'_>, file: &File) -> bool {
+fn may_read(at: Occasion<'_>, file: &File) -> bool {
     owner(at.who, file) || may(at.who, file, 4).is_ok() || may(at.who, file, 1).is_ok()
 }
 
-fn may_write(at: Circumstances<'_>, file: &File) -> bool {
+fn may_write(at: Occasion<'_>, file: &File) -> bool {
     owner(at.who, file) || may(at.who, file, 2).is_ok()
 }
 
@@ -34,7 +34,7 @@ impl File {
         self.blocks.retain(|_, block| !block.is_empty());
     }
 
-    fn written_now(&mut self, at: Circumstances<'_>) {
+    fn written_now(&mut self, at: Occasion<'_>) {
         if at.who.uid != 0 {
             strip_privileges(at.who, &mut self.stat);
         }
@@ -44,13 +44,7 @@ impl File {
 }
 
 impl Reference {
-    pub(crate) fn seek(
-        &self,
-        at: Circumstances<'_>,
-        ino: Ino,
-        offset: u64,
-        sought: Sought,
-    ) -> Outcome {
+    pub(crate) fn seek(&self, at: Occasion<'_>, ino: Ino, offset: u64, sought: Sought) -> Outcome {
         let file = self.file(ino)?;
         readable(file)?;
         when(Errno::EACCES, !may_read(at, file) && !may_write(at, file))?;
@@ -68,7 +62,7 @@ impl Reference {
 
     pub(crate) fn allocate(
         &mut self,
-        at: Circumstances<'_>,
+        at: Occasion<'_>,
         ino: Ino,
         (offset, length): (u64, u64),
         how: Allocation,
@@ -104,7 +98,7 @@ impl Reference {
 
     pub(crate) fn write_back(
         &mut self,
-        at: Circumstances<'_>,
+        at: Occasion<'_>,
         ino: Ino,
         offset: u64,
         runs: &[(u32, u32)],
@@ -137,7 +131,7 @@ impl Reference {
 
     pub(crate) fn copy(
         &mut self,
-        at: Circumstances<'_>,
+        at: Occasion<'_>,
         (from, offset): (Ino, u64),
         (to, target): (Ino, u64),
         length: u64,

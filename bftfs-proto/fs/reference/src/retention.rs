@@ -6,7 +6,7 @@ use bftfs_fs::{Credentials, Errno, FileType, Ino, ROOT, Time};
 use bytes::Bytes;
 
 use super::history::has_passed;
-use super::{BLOCK, Circumstances, Reference, when};
+use super::{BLOCK, Occasion, Reference, when};
 
 /// What every file has, and what matters if it is retained.
 #[derive(Clone, Copy, Debug, Default)]
@@ -93,7 +93,7 @@ impl Reference {
 
     pub(crate) fn retain(
         &mut self,
-        at: Circumstances<'_>,
+        at: Occasion<'_>,
         name: &Bytes,
         period_secs: u64,
         owner: Option<(u32, u32)>,
@@ -102,12 +102,7 @@ impl Reference {
         let is_new = self.find(who, ROOT, name)?.and_then(|old| self.top(old)).is_none();
         if is_new {
             when(Errno::ERANGE, self.history.periods.len() == 256)?;
-            self.make(
-                Circumstances { who, ..at },
-                (ROOT, name),
-                (FileType::Directory, 0o755, 0),
-                b"",
-            )?;
+            self.make(Occasion { who, ..at }, (ROOT, name), (FileType::Directory, 0o755, 0), b"")?;
             self.numbers.return_range();
         }
         let top = self.find(who, ROOT, name)?.unwrap();

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bftfs_fs::{Credentials, Errno, FileType, Ino, Outcome, Response, XattrMode};
 use bytes::Bytes;
 
-use super::{Circumstances, File, Reference, in_group, may, owner, when};
+use super::{File, Occasion, Reference, in_group, may, owner, when};
 
 const ACCESS: &[u8] = b"system.posix_acl_access";
 const DEFAULT: &[u8] = b"system.posix_acl_default";
@@ -188,7 +188,7 @@ impl Reference {
 
     pub(crate) fn setxattr(
         &mut self,
-        at: Circumstances<'_>,
+        at: Occasion<'_>,
         ino: Ino,
         (name, value): (&Bytes, &Bytes),
         mode: XattrMode,
@@ -222,7 +222,7 @@ impl Reference {
         Ok(Response::Done)
     }
 
-    pub(crate) fn removexattr(&mut self, at: Circumstances<'_>, ino: Ino, name: &Bytes) -> Outcome {
+    pub(crate) fn removexattr(&mut self, at: Occasion<'_>, ino: Ino, name: &Bytes) -> Outcome {
         let file = self.file(ino)?;
         check_name(name)?;
         let writes = owner(at.who, file) || may(at.who, file, 2).is_ok();

@@ -22,20 +22,20 @@ pub const ANSWER_BLOCKS: u64 = 28;
 const TABLES: [u8; 5] = [table::INODE, table::DENTRY, table::SLOT, table::TARGET, table::XATTR];
 
 /// A record and its key.
-pub type Record = (Vec<u8>, Vec<u8>);
+pub type DelegatedRecord = (Vec<u8>, Vec<u8>);
 
-fn record_bytes((key, value): &Record) -> usize {
+fn record_bytes((key, value): &DelegatedRecord) -> usize {
     key.len() + value.len() + 8
 }
 
 /// The key after which to ask for more, unless these records are the last.
-pub fn continuation(records: &[Record]) -> Option<Bytes> {
+pub fn continuation(records: &[DelegatedRecord]) -> Option<Bytes> {
     let is_full = records.iter().map(record_bytes).sum::<usize>() >= RECORDS_BYTES;
     records.last().filter(|_| is_full).map(|(key, _)| Bytes::copy_from_slice(key))
 }
 
 /// Decodes what [`Reader::records`] returns.
-pub fn decode_records(bytes: &[u8]) -> Option<Vec<Record>> {
+pub fn decode_records(bytes: &[u8]) -> Option<Vec<DelegatedRecord>> {
     // Serde would fill a vector byte by byte.
     let records: Vec<(&[u8], &[u8])> = postcard::from_bytes(bytes).ok()?;
     Some(records.into_iter().map(|(key, value)| (key.into(), value.into())).collect())
@@ -97,7 +97,7 @@ impl Reader<'_> {
 
     /// The records in these ranges of keys that follow `after` and fit into an answer.
     fn collect<const N: usize>(&self, ranges: &[([u8; N], [u8; N])], after: &[u8]) -> Outcome {
-        let (mut records, mut bytes) = (Vec::<Record>::new(), 0);
+        let (mut records, mut bytes) = (Vec::<DelegatedRecord>::new(), 0);
         // It goes on after a missing block, so that all cold ones are read together.
         let mut read = Ok(());
         for (from, below) in ranges {

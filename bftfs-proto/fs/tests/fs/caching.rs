@@ -8,7 +8,7 @@ use bftfs_fs::{
     Call, Credentials, Errno, FileSystem, Ino, Operation, ROOT, Response, Rule, Sought, Touch,
     access, decode_outcome,
 };
-use bftfs_fs_reference::{Circumstances, Reference};
+use bftfs_fs_reference::{Occasion, Reference};
 use bftfs_proto::caching::{CacheView, Caching as _, Known, KnownResult, Scope};
 use bftfs_proto::service::{Context, Reading, Service as _};
 use bftfs_proto::types::{Object, Seq, SessionId, Wall};
@@ -139,7 +139,7 @@ proptest! {
                     host.session = SessionId(session);
                     let call = Call { credentials: who.clone(), operation: operation.clone() };
                     answered = Some((call.encode(), host.execute(&call.encode())));
-                    let at = Circumstances { who: &who, session, now: host.now() };
+                    let at = Occasion { who: &who, session, now: host.now() };
                     drop(model.perform(at, &operation));
                 }
                 Step::Close(session) => {

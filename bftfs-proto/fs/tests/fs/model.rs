@@ -7,7 +7,7 @@ use bftfs_fs::{
     ROOT, RenameMode, SetAttributes, SetTime, Sought, Time, Touch, XattrMode, encode_outcome,
     masked,
 };
-use bftfs_fs_reference::{Circumstances, Reference, looks};
+use bftfs_fs_reference::{Occasion, Reference, looks};
 use bftfs_proto::Tree;
 use bftfs_proto::types::{ReplicaId, SessionId};
 use bytes::Bytes;
@@ -475,7 +475,7 @@ fn compare(host: &mut Host, model: &mut Reference) {
     let session = host.session.0;
     for operation in all_looks(model) {
         let now = host.now();
-        let expected = model.perform(Circumstances { who: &who, session, now }, &operation);
+        let expected = model.perform(Occasion { who: &who, session, now }, &operation);
         let call = Call { credentials: who.clone(), operation }.encode();
         let found = host.query(&call).map(|bytes| bftfs_fs::decode_outcome(&bytes));
         assert_eq!(found, Some(Ok(expected)));
@@ -503,12 +503,12 @@ proptest! {
                     other.session = SessionId(session);
                     let call = Call { credentials: who.clone(), operation };
                     other.execute(&call.encode());
-                    let at = Circumstances { who: &who, session, now: host.now() };
+                    let at = Occasion { who: &who, session, now: host.now() };
                     let query = model.query(at, &call.operation).as_ref().map(encode_outcome);
                     prop_assert_eq!(host.query(&call.encode()), query);
                     let Call { operation, .. } = call;
                     let found = host.call(&who, operation.clone());
-                    let at = Circumstances { who: &who, session, now: host.now() };
+                    let at = Occasion { who: &who, session, now: host.now() };
                     prop_assert_eq!(found, model.perform(at, &operation), "{:?}", operation);
                 }
                 Step::Close(session) => {
@@ -569,7 +569,7 @@ proptest! {
         for (session, operation, close) in make.into_iter().chain(locks) {
             host.session = SessionId(session);
             let found = host.call(&who, operation.clone());
-            let at = Circumstances { who: &who, session, now: host.now() };
+            let at = Occasion { who: &who, session, now: host.now() };
             prop_assert_eq!(found, model.perform(at, &operation), "{:?}", operation);
             if close {
                 host.close(SessionId(session));

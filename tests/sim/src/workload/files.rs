@@ -5,7 +5,7 @@ use bftfs_fs::{
     Ino, Lock, LockKind, Operation, ROOT, RenameMode, Response, SetAttributes, SetTime, Sought,
     Time, Touch, XattrMode, decode_outcome, encode_outcome,
 };
-use bftfs_fs_reference::{Circumstances, Reference, looks};
+use bftfs_fs_reference::{Occasion, Reference, looks};
 use bftfs_proto::Tree;
 use bftfs_proto::client::How;
 use bftfs_proto::config::RESULT_CACHED_BYTES_MAX;
@@ -158,7 +158,7 @@ impl Model for Files {
         let outcome = match parse(operation) {
             Some(Call { credentials, operation }) => {
                 let (session, now) = (context.session.0, context.time.into());
-                self.model.perform(Circumstances { who: &credentials, session, now }, &operation)
+                self.model.perform(Occasion { who: &credentials, session, now }, &operation)
             }
             None => Err(bftfs_fs::Errno::EINVAL),
         };
@@ -167,7 +167,7 @@ impl Model for Files {
 
     fn query(&mut self, operation: &Bytes) -> Option<Bytes> {
         let Call { credentials, operation } = parse(operation)?;
-        let at = Circumstances { who: &credentials, session: 0, now: self.time.into() };
+        let at = Occasion { who: &credentials, session: 0, now: self.time.into() };
         self.model.query(at, &operation).as_ref().map(encode_outcome)
     }
 

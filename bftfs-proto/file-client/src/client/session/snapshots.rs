@@ -16,7 +16,8 @@ use bftfs_fs::{Call, Credentials, Errno, Ino, Operation, Outcome, ROOT, Response
 use bftfs_proto::client::{Failure, How};
 use bytes::Bytes;
 
-use crate::client::sources::{self, AnswerStore};
+use crate::cache::AnswerStore;
+use crate::client::sources;
 
 use super::groups::are_known;
 use super::{Answer, Step, call_of};

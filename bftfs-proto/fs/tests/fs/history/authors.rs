@@ -2,7 +2,7 @@
 
 use bftfs_fs::history::{AUTHOR_RUNS_PAGE, AuthorRun, HistoryQuestion};
 use bftfs_fs::{Errno, Ino, Operation, ROOT, RegisteredClient, RenameMode, Response, Rule, check};
-use bftfs_fs_reference::{Circumstances, Reference};
+use bftfs_fs_reference::{Occasion, Reference};
 use bftfs_proto::auth::PublicKey;
 
 use super::changes::{Changes, NAMES};
@@ -80,7 +80,7 @@ fn authors_are_those_of_the_model_beside_graces_holds_and_snapshots() {
             let who = &if rng.u8(..6) == 0 { user(1, 1, &[]) } else { root() };
             let found = host.call(who, operation.clone());
             model.set_client(host.client.0);
-            let at = Circumstances { who, session: host.session.0, now: host.now() };
+            let at = Occasion { who, session: host.session.0, now: host.now() };
             assert_eq!(found, model.perform(at, &operation), "{operation:?}");
             if step % 8 == 0 {
                 host.compare_authors(&model);

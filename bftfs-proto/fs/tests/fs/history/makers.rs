@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bftfs_fs::history::HOLE_BYTES_MAX;
 use bftfs_fs::{Attributes, FileType, Ino, Operation, ROOT, Response, check, inspect};
-use bftfs_fs_reference::{Circumstances, Reference};
+use bftfs_fs_reference::{Occasion, Reference};
 use bftfs_proto::types::{ClientId, SessionId};
 use bytes::Bytes;
 use fastrand::Rng;
@@ -60,7 +60,7 @@ impl Watcher {
 
     fn call(&mut self, client: ClientId, operation: &Operation) -> bool {
         let found = self.host.by(client, operation.clone());
-        let at = Circumstances { who: &root(), session: self.host.session.0, now: self.host.now() };
+        let at = Occasion { who: &root(), session: self.host.session.0, now: self.host.now() };
         self.model.set_client(client.0);
         assert_eq!(found, self.model.perform(at, operation), "{operation:?} of {client}");
         found.is_ok()

@@ -1,7 +1,7 @@
 //! Random operations on the file service and on a model that copies itself for each snapshot.
 
 use bftfs_fs::{Credentials, Operation, ROOT, Response};
-use bftfs_fs_reference::{Circumstances, Reference, looks};
+use bftfs_fs_reference::{Occasion, Reference, looks};
 use bftfs_proto::types::{ClientId, SessionId};
 use fastrand::Rng;
 use proptest::collection::vec;
@@ -33,7 +33,7 @@ impl Pair {
         self.host.client = client;
         self.model.set_client(client.0);
         let found = self.host.call(who, operation.clone());
-        let at = Circumstances { who, session: self.host.session.0, now: self.host.now() };
+        let at = Occasion { who, session: self.host.session.0, now: self.host.now() };
         let mut expected = self.model.perform(at, operation);
         if let Ok(Response::Statistics(statistics)) = &mut expected {
             statistics.used_bytes += self.host.kept_bytes();

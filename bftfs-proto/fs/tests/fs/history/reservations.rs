@@ -8,7 +8,7 @@ use bftfs_fs::history::{
 use bftfs_fs::{
     Call, Errno, Ino, Operation, ROOT, Response, agreed_capacity, check, wanted_delegations,
 };
-use bftfs_fs_reference::{Circumstances, Reference};
+use bftfs_fs_reference::{Occasion, Reference};
 use bftfs_proto::service::Service as _;
 use bftfs_proto::types::ClientId;
 use fastrand::Rng;
@@ -72,7 +72,7 @@ fn balances_and_refusals_are_those_of_the_model() {
                 _ => (whose.unwrap_or(PAYER), Changes::new(&mut rng, &host.tree, &[]).any()),
             };
             let found = host.by(client, operation.clone());
-            let at = Circumstances { who: &root(), session: host.session.0, now: host.now() };
+            let at = Occasion { who: &root(), session: host.session.0, now: host.now() };
             model.set_client(client.0);
             assert_eq!(found, model.perform(at, &operation), "{operation:?} of {client}");
             refused.extend((found == Err(Errno::ENOSPC)).then_some(client));

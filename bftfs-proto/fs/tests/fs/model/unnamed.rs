@@ -1,7 +1,7 @@
 //! Random removals of names, on the file service and on its reference model.
 
 use bftfs_fs::{Operation, ROOT, RenameMode};
-use bftfs_fs_reference::{Circumstances, Reference};
+use bftfs_fs_reference::{Occasion, Reference};
 use bftfs_proto::types::SessionId;
 use bytes::Bytes;
 use proptest::collection::vec;
@@ -54,7 +54,7 @@ proptest! {
                 Unnaming::Call(mut operation) => {
                     aim(&mut operation, &model);
                     let found = host.call(&who, operation.clone());
-                    let at = Circumstances { who: &who, session, now: host.now() };
+                    let at = Occasion { who: &who, session, now: host.now() };
                     prop_assert_eq!(found, model.perform(at, &operation), "{:?}", operation);
                 }
                 Unnaming::Close => {
