@@ -171,7 +171,9 @@ pub(crate) fn run(admin: Admin) -> anyhow::Result<ExitCode> {
         Command::Guard => guard::guard(session),
         Command::Log => guard::show_log(session, json),
         Command::Withdraw(which) => approvals::withdraw(session, &which),
-        Command::RaiseLevel => level::raise_level(session, level::next(session)?, json),
+        Command::RaiseLevel => {
+            level::next(session).and_then(|to| level::raise_level(session, to, json))
+        }
         Command::Capacity { bytes, inodes, memory } => capacity(session, bytes, inodes, memory),
         Command::Snapshot { command } => history::snapshot(session, command, json),
         Command::Receipt(receipt) => receipt::receipt(session, &receipt, json),
