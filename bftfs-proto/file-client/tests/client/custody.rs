@@ -2,7 +2,7 @@
 
 use bftfs_file_client::{FileCall, Notice};
 use bftfs_fs::{Errno, Ino, Lock, LockClass, Operation, ROOT, Response};
-use bftfs_proto::client::Failure;
+use bftfs_proto::client::{Failure, How};
 
 use crate::rig::calls::{DONE, EAGAIN, EIO, File, attributes, byte, plain};
 use crate::rig::{Rig, SECOND, kind};
@@ -16,7 +16,9 @@ fn ask(rig: &mut Rig) -> (Ino, File) {
     for call in [file.lock(1), file.unlock(1), file.set_lock(byte(9, 9), false)] {
         assert_eq!(rig.call(0, call), DONE);
     }
-    assert_eq!(rig.sent(kind!(TakeCustody)), 1);
+    let asked =
+        rig.requests.iter().filter(|it| matches!(it.operation, Operation::TakeCustody { .. }));
+    assert_eq!(asked.map(|it| it.how).collect::<Vec<_>>(), [How::Fenced]);
     (top, file)
 }
 
