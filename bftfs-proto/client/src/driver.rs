@@ -17,6 +17,7 @@ use bftfs_proto::config::quorum;
 use bftfs_proto::message::Message;
 use bftfs_proto::types::{Mono, Now, Principal, ReplicaId};
 use tokio::sync::{Notify, mpsc};
+use tokio::task::coop::consume_budget;
 use tracing::{info, warn};
 
 use crate::{Connection, Readiness};
@@ -89,7 +90,8 @@ impl Driver {
             tokio::select! {
                 job = jobs.recv(), if self.closing_until.is_none() => self.on_job(job),
                 event = events.recv() => self.on_events(event, &mut events),
-                () = woken.notified() => {}
+                // Otherwise calls that fail at once, and are repeated, would starve the links.
+                () = woken.notified() => consume_budget().await,
                 () = &mut timer, if armed.is_some() => (armed, is_due) = (None, true),
             }
             let due = self.step(is_due);

@@ -1,6 +1,6 @@
 //! A whole client on its links: what it makes of refusals, and whom it reaches.
 
-use bftfs_client::{ClientHandle, Readiness};
+use bftfs_client::{ClientHandle, Connection, Readiness};
 use bftfs_proto::client::{Failure, How};
 use tokio::task::spawn_blocking;
 
@@ -59,6 +59,25 @@ async fn a_revoked_client_is_cut_off_at_once_and_told_so() {
     assert!(client.ready(bound(Duration::from_secs(10))).await.is_ready());
     let called = client.call(Duration::from_millis(200)).await;
     assert_eq!(called, Err(Failure::Deadline), "no quorum");
+}
+
+#[tokio::test]
+async fn a_client_that_repeats_each_refused_call_is_admitted_again() {
+    fn repeat(connection: Connection) {
+        connection.clone().send(Bytes::new(), How::Ordered, Duration::from_hours(1), |result| {
+            if result == Err(Failure::Refused) {
+                repeat(connection);
+            }
+        });
+    }
+    let dir = Dir::new(1);
+    let zero = Node::replica(&dir, 0);
+    zero.links.set_standings([(ClientId(1), standing(None, true))].into());
+    let client = Alice::spawn(&dir);
+    assert_eq!(client.call(bound(Duration::from_secs(10))).await, Err(Failure::Refused));
+    repeat(client.0.connection());
+    zero.links.set_standings([(ClientId(1), standing(None, false))].into());
+    assert!(client.ready(bound(Duration::from_secs(10))).await.is_ready());
 }
 
 #[tokio::test]
