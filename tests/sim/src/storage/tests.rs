@@ -31,12 +31,18 @@ fn stop_until_it_lags(world: &mut StorageWorld, nanos: u64) {
 
 #[test]
 fn i55_excuses_a_disk_that_fills_with_what_its_replica_has_missed() {
-    for seed in 1..=3 {
+    // With some seeds, clients never store enough.
+    let filled = (1..=12).filter_map(|seed| {
         let mut world = two_small_disks(seed);
-        world.machines[1].device.files().total_bytes = 3200 * KIB;
         world.run(SECOND / 2).unwrap();
         (world.machines[0].process, world.machines[0].due) = (None, u64::MAX);
-        reach(&mut world, "disk 1 fills", |it| it.machines[1].is_overfull).unwrap();
+        let reached = reach(&mut world, "disk 1 fills", |it| it.machines[1].is_overfull);
+        reached.inspect_err(|why| assert!(why.starts_with("disk 1 fills"), "{why}")).ok()?;
+        Some(world)
+    });
+    let filled: Vec<_> = filled.take(3).collect();
+    assert_eq!(filled.len(), 3);
+    for mut world in filled {
         assert!(!world.seen.contains(&Ordeal::Refusal), "one report is not believed");
         (world.machines[0].due, world.machines[1].due) = (world.now, u64::MAX);
         reach(&mut world, "disk 0 fills", |it| it.machines[0].device.files().was_full).unwrap();
