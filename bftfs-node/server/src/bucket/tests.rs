@@ -15,7 +15,7 @@ use super::*;
 mod rotation;
 
 const SERVER: &str = "endpoint = 'http://127.0.0.1:1'\nbucket = 'cold'\n\
-                      access_key = 'Access4711'\nsecret_key = 'Secret4711'\n";
+                      access_key = 'Access471147'\nsecret_key = 'Secret471147'\n";
 
 fn parse(text: &str) -> anyhow::Result<ColdSettings> {
     ColdSettings::parse(text, Path::new("/etc/bftfs"))
@@ -24,7 +24,7 @@ fn parse(text: &str) -> anyhow::Result<ColdSettings> {
 #[track_caller]
 fn assert_refused(text: &str, reason: &str) {
     let error = format!("{:#}", parse(text).unwrap_err());
-    assert!(error.contains(reason) && !error.contains("4711"), "{error}");
+    assert!(error.contains(reason) && !error.contains("471147"), "{error}");
 }
 
 type Kind = fn(String) -> BucketError;
@@ -33,7 +33,7 @@ type Kind = fn(String) -> BucketError;
 fn assert_fails<T: fmt::Debug>(outcome: Result<T, BucketError>, kind: Kind, reason: &str) {
     let error = outcome.unwrap_err();
     let why = error.to_string();
-    assert!(why.contains(reason) && !why.contains("4711") && error == kind(why), "{error:?}");
+    assert!(why.contains(reason) && !why.contains("471147") && error == kind(why), "{error:?}");
 }
 
 #[track_caller]
@@ -55,25 +55,25 @@ fn the_parser_refuses_settings_without_endpoint_or_keys() {
 #[test]
 fn mistakes_are_named_without_secrets() {
     for (right, wrong, reason) in [
-        ("'Secret4711'", "Secret4711", "line 4"),
-        ("'Secret4711'", "4711", "in quotes"),
+        ("'Secret471147'", "Secret471147", "line 4"),
+        ("'Secret471147'", "471147", "in quotes"),
         ("secret_key", "secret", "`secret` is unknown"),
-        ("access_key", "Access4711", "a setting is unknown"),
+        ("access_key", "Access471147", "a setting is unknown"),
         ("http://", "", "`endpoint`"),
-        ("http://", "http://me:4711@", "`endpoint`"),
+        ("http://", "http://me:471147@", "`endpoint`"),
         ("'cold'", "'s3://cold'", "`bucket`"),
-        ("Access4711", "Access4711\u{200b}", "`access_key` has a character"),
-        ("Access4711", "Äccess4711", "`access_key` has a character"),
-        ("Secret4711", "Secret\u{a0}4711", "`secret_key` has a character"),
-        ("4711'\ns", "4711'\nsession_token = '\u{feff}4711'\ns", "`session_token` has a"),
+        ("Access471147", "Access471147\u{200b}", "`access_key` has a character"),
+        ("Access471147", "Äccess471147", "`access_key` has a character"),
+        ("Secret471147", "Secret\u{a0}471147", "`secret_key` has a character"),
+        ("471147'\ns", "471147'\nsession_token = '\u{feff}471147'\ns", "`session_token` has a"),
     ] {
         assert_refused(&SERVER.replace(right, wrong), reason);
     }
     for more in ["directory = 'a'", "settle = 5", "scrub_rate = 5", "ca = 'a'", "prefix = '../a'"] {
         assert_refused(&format!("{SERVER}{more}"), more.split_once(' ').unwrap().0);
     }
-    assert!(!format!("{:?}", parse(SERVER).unwrap()).contains("4711"));
-    parse(&SERVER.replace("Secret4711", "a \"Schlüssel\" \\")).unwrap();
+    assert!(!format!("{:?}", parse(SERVER).unwrap()).contains("471147"));
+    parse(&SERVER.replace("Secret471147", "a \"Schlüssel\" \\")).unwrap();
 }
 
 #[test]
@@ -181,7 +181,7 @@ const PARTIAL: &str = "206 Partial Content\r\ncontent-range: bytes 0-999/2000";
 fn other_answers_than_no_such_key_prove_no_loss() {
     for (head, body, kind, reason) in [
         ("404 Not Found", "no route", Refused as Kind, "404"),
-        ("403 Forbidden", "<Code>AccessDenied</Code> Access4711", Refused, "AccessDenied"),
+        ("403 Forbidden", "<Code>AccessDenied</Code> Access471147", Refused, "AccessDenied"),
         ("403 Forbidden", "<Code>RequestTimeTooSkewed</Code>", Refused, "clock"),
         ("403 Forbidden", "<Code>InvalidObjectState</Code>", Refused, "archive"),
         ("403 Forbidden\r\ncontent-length: 99", "<Code>Acc", Refused, "403"),

@@ -77,7 +77,7 @@ impl Provider {
     }
 
     fn settings(&self, key: &str) -> String {
-        SERVER.replace("127.0.0.1:1", &self.address).replace("Access4711", key)
+        SERVER.replace("127.0.0.1:1", &self.address).replace("Access471147", key)
     }
 
     fn install(&self, text: &str) {
@@ -178,7 +178,7 @@ fn a_bad_file_or_another_place_leaves_the_old_key_in_force() {
         }
         let own = format!("from {}", provider.file().display());
         let said = Vec::from_iter(WARNINGS.lock().extract_if(.., |line| line.contains(&own)));
-        assert!(said.len() == 1 && !said[0].contains("4711"), "{said:?}");
+        assert!(said.len() == 1 && !said[0].contains("471147"), "{said:?}");
         provider.accept("old");
         assert_eq!((bucket.delete("tag/1"), &*provider.take_seen()), (Ok(()), "old old old old"));
     }
@@ -217,15 +217,15 @@ fn a_file_that_hangs_stops_no_call_and_makes_no_refusal_final() {
 
 #[test]
 fn credentials_that_a_server_echoes_are_not_shown() {
-    let token = "Token4711".repeat(100);
+    let token = "Token471147".repeat(100);
     let provider = Provider::new();
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let text = SERVER.replace("127.0.0.1:1", &listener.local_addr().unwrap().to_string());
     provider.install(&format!("{text}session_token = '{token}'"));
     let settings = ColdSettings::load(&provider.file()).unwrap();
     let bucket = Bucket::open(&settings).unwrap();
-    assert!(!format!("{settings:?} {bucket:?}").contains("4711"));
-    let echo = format!("Access4711 Secret4711 {token}");
+    assert!(!format!("{settings:?} {bucket:?}").contains("471147"));
+    let echo = format!("Access471147 Secret471147 {token}");
     for (answer, reason) in [
         (format!("403 No\r\n\r\n<Code>{token}</Code><Message>{echo}</Message>"), "403"),
         (format!("206 Part\r\ncontent-length: 1\r\ncontent-range: {echo}\r\n\r\nx"), "(secret)"),
