@@ -251,6 +251,12 @@ fn an_archive_includes_the_batches_after_the_last_checkpoint() {
             for number in 0..count {
                 write_file(&client, &format!("{count}-{number}"), &[7; 9000]);
             }
+            // The client has not waited for replica 0, nor for the last write to be committed.
+            let executed = |status: &Value| status["last_executed"].as_u64();
+            let last =
+                (0..replicas as usize).map(|id| executed(&old.wait_until(id, |_| true))).max();
+            call(&client, Operation::Null, How::Ordered).unwrap();
+            old.wait_until(0, |status| Some(executed(status)) > last);
             // One replica is stopped and the others are killed.
             (1..replicas as usize).for_each(|id| old.kill(id));
             old.stop(0);
