@@ -38,7 +38,6 @@ impl Rig {
         call: &Bytes,
         how: How,
     ) -> (Option<Bytes>, Vec<Object>) {
-        self.tick();
         self.invalidate();
         let host = &mut self.host;
         let before = (host.client, host.session, host.checked);
@@ -46,6 +45,11 @@ impl Rig {
         ((host.client, host.session), host.checked) = (sender, false);
         let read = how.is_read().then(|| host.query(call)).flatten();
         let is_ordered = read.is_none() && how != How::Guess;
+        // As at a replica, a read has the time of the last ordered operation.
+        if is_ordered {
+            self.tick();
+        }
+        let host = &mut self.host;
         let result = if is_ordered { Some(host.execute(call)) } else { read };
         (host.client, host.session, host.checked) = before;
         self.nudges.append(&mut host.nudges);
