@@ -596,7 +596,7 @@ fn daily_receipts_are_refused_where_a_change_can_keep_its_ctime() -> Result<()> 
     run(&format!(
         r#"
         certs ca init --replicas 1 --port $PORT
-        sed -Ei '/^id = /s/."$/3"/; s/^level = .*/level = 3/' ca/cluster.toml
+        sed -Ei '/^id = /s/."$/3"/; s/^level = .*/level = 3/' ca/cluster.toml ca/*/cluster.toml
         r=ca/replica-0 a=ca/client-admin; node $r format
         {older:?} run --level 3 $(of $r replica) --data $r/data &>>log & pids+=($!)
         admin $a snapshot schedule day --every 1y --keep 1y
