@@ -303,7 +303,9 @@ impl<W: Workload> World<W> {
             let excused = self.views_for_former_keys() + self.views_for_late_requests();
             // Such a view change may bring a Byzantine primary.
             if (1..=excused).all(|view| self.is_correct(self.cluster.primary(View(view)))) {
-                self.history.undisturbed(id, view, self.granted_views() + excused)?;
+                let reasons = || self.node(id).replica().map(|it| it.status().suspicions);
+                let judged = self.history.undisturbed(id, view, self.granted_views() + excused);
+                judged.map_err(|why| format!("{why}: {:?}", reasons().unwrap_or_default()))?;
             }
         }
         if self.steps.is_multiple_of(MEMORY_CHECK_STEPS) {
