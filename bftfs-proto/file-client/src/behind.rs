@@ -388,10 +388,7 @@ impl WriteBehind {
             && files().is_some_and(|files| files.iter().all(|ino| self.home_of(*ino).is_some()))
     }
 
-    /// Completes `ticket` once everything that was acknowledged so far is at the replicas. The
-    /// result is EIO if any change is lost meanwhile, or if changes of `ino` were lost and nobody
-    /// was told. For the root, changes of all files count. Appends to other undelegated files are
-    /// covered only for the root, and for inode 0.
+    /// See [`FileClient::flush`](crate::FileClient::flush).
     pub(crate) fn flush(&mut self, now: Mono, ticket: u64, ino: Ino) {
         self.now = now;
         if self.lost.tell(ino) {
@@ -411,9 +408,7 @@ impl WriteBehind {
         self.lost.tell(ino)
     }
 
-    /// How often changes of a file were lost. For the root, changes of all files count. From a loss
-    /// until this is asked or the loss is told, writes to the file fail: whoever sent them may have
-    /// built on what is lost.
+    /// See [`FileClient::losses`](crate::FileClient::losses).
     pub(crate) fn losses(&mut self, ino: Ino) -> u64 {
         self.lost.count(ino)
     }

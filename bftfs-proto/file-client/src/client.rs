@@ -264,7 +264,10 @@ impl FileClient {
         self.behind.cancel(ticket);
     }
 
-    /// See [`WriteBehind::flush`].
+    /// Completes `ticket` once everything that was acknowledged so far is at the replicas. The
+    /// result is EIO if any change is lost meanwhile, or if changes of `ino` were lost and nobody
+    /// was told. For the root, changes of all files count. Appends to other undelegated files are
+    /// covered only for the root, and for inode 0.
     pub fn flush(&mut self, now: Mono, ticket: u64, ino: Ino) {
         self.behind.flush(now, ticket, ino);
     }
@@ -323,7 +326,9 @@ impl FileClient {
         self.behind.home_of(one) != self.behind.home_of(other)
     }
 
-    /// See [`WriteBehind::losses`].
+    /// How often changes of a file were lost. For the root, changes of all files count. From a loss
+    /// until this is asked or the loss is told, writes to the file fail: whoever sent them may have
+    /// built on what is lost.
     pub fn losses(&mut self, ino: Ino) -> u64 {
         self.behind.losses(ino)
     }

@@ -34,7 +34,7 @@ pub fn continuation(records: &[DelegatedRecord]) -> Option<Bytes> {
     records.last().filter(|_| is_full).map(|(key, _)| Bytes::copy_from_slice(key))
 }
 
-/// Decodes what [`Reader::records`] returns.
+/// Decodes what the replicas return for the records of a delegation.
 pub fn decode_records(bytes: &[u8]) -> Option<Vec<DelegatedRecord>> {
     // Serde would fill a vector byte by byte.
     let records: Vec<(&[u8], &[u8])> = postcard::from_bytes(bytes).ok()?;

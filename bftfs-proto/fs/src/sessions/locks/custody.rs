@@ -98,7 +98,7 @@ impl LockTable {
         Some(table)
     }
 
-    /// Decodes what [`Writer::take_custody`] returns: the files, and their locks.
+    /// Decodes the answer to `TakeCustody`: the files, and their locks.
     pub fn taken(bytes: &[u8], session: SessionId) -> Option<(RangeInclusive<Ino>, Self)> {
         let ((first, last), locks) = postcard::take_from_bytes(bytes).ok()?;
         Some((first..=last, Self::decode(locks, &(first..=last), session)?))
