@@ -8,8 +8,11 @@ use bftfs_fs::{Call, Credentials, Errno, Operation};
 
 use crate::{ConnectError, Connection};
 
-/// That of release 0.5.0.
-const LEVEL_NEEDED: u32 = 5;
+/// The level of release 0.5.0, which mounts and programs need.
+pub const LAST_RELEASED_LEVEL: u32 = 5;
+/// Gives EOPNOTSUPP below that level. It is new there, which replicas check before any right.
+pub const LEVEL_PROBE: Operation =
+    Operation::AskHistory(HistoryQuestion::RequestsUpTo(LAST_RELEASED_LEVEL));
 const PAUSE: Duration = Duration::from_millis(250);
 
 /// Waits for the level. An older cluster rises soon after its last replica has started.
@@ -17,12 +20,11 @@ const PAUSE: Duration = Duration::from_millis(250);
 /// # Errors
 /// If the cluster is still below it after `patience`, or gives no answer.
 pub fn await_level(connection: &Connection, patience: Duration) -> Result<(), ConnectError> {
-    // It is new at that level, which replicas check before any right.
-    let operation = Operation::AskHistory(HistoryQuestion::RequestsUpTo(LEVEL_NEEDED));
-    let (call, began) = (Call { credentials: Credentials::default(), operation }, Instant::now());
+    let call = Call { credentials: Credentials::default(), operation: LEVEL_PROBE };
+    let began = Instant::now();
     while connection.ask(call.clone())? == Err(Errno::EOPNOTSUPP) {
         if began.elapsed() >= patience {
-            return Err(ConnectError::Level(LEVEL_NEEDED));
+            return Err(ConnectError::Level(LAST_RELEASED_LEVEL));
         }
         thread::sleep(PAUSE);
     }

@@ -28,5 +28,5 @@ pub use bftfs_fs::{Attributes, Credentials, DirectoryEntry, Errno, FileType, Ope
 pub use connection::{AnyClient, Connection};
 pub use files::{Cause, ConnectError, File, FileError, Files, LockMode, OpenOptions};
 pub use handle::{ClientError, ClientHandle, ClientReport, ClientSettings};
-pub use level::await_level;
+pub use level::{LAST_RELEASED_LEVEL, LEVEL_PROBE, await_level};
 pub use readiness::Readiness;

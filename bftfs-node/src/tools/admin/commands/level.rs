@@ -2,7 +2,7 @@
 //! that it can (decision 0019).
 
 use anyhow::{Context as _, bail};
-use bftfs_fs::history::HistoryQuestion;
+use bftfs_client::{LAST_RELEASED_LEVEL, LEVEL_PROBE};
 use bftfs_fs::{Errno, LEVEL, Operation, Response, level_approval};
 use bftfs_proto::types::ReplicaId;
 use serde_json::json;
@@ -12,14 +12,11 @@ use super::clients::write_client;
 use crate::tools::admin::connection::{NO_ADMINISTRATOR, Session};
 use crate::tools::admin::wording::review::WARNING;
 
-/// That of release 0.5.0, which mounts need.
-const LAST_RELEASED: u32 = 5;
-
 /// The level to ask for. No client learns what the replicas have reported, and they may all be of
 /// the last release. So an older cluster first rises to the level of that.
 pub(super) fn next(session: &Session) -> anyhow::Result<u32> {
-    let new_there = Operation::AskHistory(HistoryQuestion::RequestsUpTo(LAST_RELEASED));
-    Ok(if session.send(new_there)? == Err(Errno::EOPNOTSUPP) { LAST_RELEASED } else { LEVEL })
+    let is_below = session.send(LEVEL_PROBE)? == Err(Errno::EOPNOTSUPP);
+    Ok(if is_below { LAST_RELEASED_LEVEL } else { LEVEL })
 }
 
 /// Raises the level, or records that this administrator asks for that.
