@@ -299,8 +299,7 @@ impl Mount {
             warn!("{warning}");
         }
         let writes_behind = self.options.caching(self.mode) == CacheLevel::All
-            || self.backlog.connection.files(|files| files.has_async_append())
-            || self.backlog.connection.files(|files| files.has_async_write());
+            || self.volume.session().has_async_writes();
         let which = sent_writes(writes_behind.then_some(self.options.commit));
         match self.cluster.durability {
             Durability::Sync => info!("durability sync: {which} are on the disks of a quorum"),

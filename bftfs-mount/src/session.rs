@@ -184,11 +184,15 @@ impl Session {
         self.start_anyway(renew, |answer| first.finish(answer));
     }
 
+    /// Whether `-o async_append` or `-o async_write` is in force.
+    pub(crate) fn has_async_writes(&self) -> bool {
+        self.connection.files(|files| files.has_async_append() || files.has_async_write())
+    }
+
     /// Whether the answer to this read is cached.
     pub(crate) fn knows(&self, who: &Credentials, operation: &Operation) -> bool {
-        self.connection.cached(|files, cache| {
-            files.knows(&Call { credentials: who.clone(), operation: operation.clone() }, cache)
-        })
+        let call = Call { credentials: who.clone(), operation: operation.clone() };
+        self.connection.cached(|files, cache| files.knows(&call, cache))
     }
 
     /// The present attributes of a file, if the cache or a delegation has them.

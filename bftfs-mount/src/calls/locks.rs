@@ -68,9 +68,7 @@ impl Volume {
     pub fn flush(&self, _ino: u64, handle: u64, owner: u64, call: Completion<()>) {
         let Ok(file) = self.inner.handles.get(handle) else { return call.finish(Ok(())) };
         self.session().drain.note_thread();
-        if self.connection().files(|files| files.has_async_append())
-            || self.connection().files(|files| files.has_async_write())
-        {
+        if self.session().has_async_writes() {
             call.delay_exit();
         }
         let flush = FileCall::Flush { open: file.open, owner };

@@ -88,10 +88,7 @@ impl Fuse {
         call: Completion<Written>,
     ) -> Completion<Written> {
         // An append that returns at once only guesses the attributes.
-        if !self.volume.attribute_cache().has_copies()
-            || self.volume.connection().files(|files| files.has_async_append())
-            || self.volume.connection().files(|files| files.has_async_write())
-        {
+        if !self.volume.attribute_cache().has_copies() || self.volume.session().has_async_writes() {
             return self.changing([node], call);
         }
         let (volume, kernel, asked) = (self.volume.clone(), self.kernel.clone(), Instant::now());
