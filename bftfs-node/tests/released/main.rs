@@ -8,7 +8,6 @@ mod encodings;
 mod library;
 mod player;
 mod recorder;
-mod settings;
 mod stream;
 mod text;
 

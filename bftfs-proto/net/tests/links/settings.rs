@@ -1,6 +1,8 @@
 //! Replicas whose cluster files have other settings.
 
-use bftfs_config::{ClusterFile, Durability};
+use bftfs_certs::{ClusterPlan, Subject, init_at_level, leaf_paths};
+use bftfs_config::{ClusterFile, Durability, Identity};
+use bftfs_net::{Event, LinkFailure, Links};
 use bftfs_proto::types::{ClientId, Principal, ReplicaId};
 
 use crate::support::{Dir, Node, until};
@@ -35,5 +37,26 @@ async fn replicas_with_other_settings_refuse_each_other_and_name_the_field() {
         // Nothing of the second one reaches the agreement. The settings of a client do not matter.
         let _others = (Node::replica(&dir, 2), Node::client_of(&dir, &other, "alice"));
         first.connected(&[Principal::Replica(ReplicaId(2)), Principal::Client(ClientId(1))]).await;
+    }
+}
+
+/// The settings in the cluster files of an older cluster may have come to differ.
+#[tokio::test]
+async fn replicas_compare_their_settings_if_their_cluster_began_at_level_2() {
+    for (level, is_refused) in [(1, false), (2, true)] {
+        let (dir, port) = (tempfile::tempdir().unwrap(), bftfs_dev::free_ports(4).unwrap());
+        let plan = ClusterPlan { replicas: 4, port, ..ClusterPlan::development(dir.path()) };
+        let mut file = init_at_level(&plan, level).unwrap();
+        let [_first, (links, mut events)] = [0, 1].map(ReplicaId).map(|id| {
+            let (certificate, key) = leaf_paths(dir.path(), &Subject::Replica(id));
+            file.capacity_bytes += 1;
+            Links::serve(&file, &Identity::load(&certificate, &key).unwrap(), id).unwrap()
+        });
+        let names_it = |why: &LinkFailure| why.to_string().contains("`capacity_bytes`");
+        let refusal = until(|| links.failures().values().any(names_it));
+        tokio::select! {
+            () = refusal => assert!(is_refused, "level {level}"),
+            event = events.recv() => assert!(!is_refused && matches!(event, Event::Connected(_))),
+        }
     }
 }
