@@ -16,7 +16,7 @@ use crate::cluster::Cluster;
 use crate::history::{Action, Call, Failure, Kind, Op, Outcome, Span};
 
 /// An operation that takes longer hangs. Faults end with their round, after less than a minute, and
-/// a call may wait 150 s for a slow holder, and 30 s for the replicas.
+/// a call may wait 150 s for a slow holder.
 const PATIENCE: Duration = Duration::from_secs(240);
 
 /// The process: performs what its standard input says.

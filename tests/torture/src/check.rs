@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
-use crate::history::{Action, Call, Effect, Episode, Kind, MOUNTS, Outcome};
+use crate::history::{Action, Call, Effect, Episode, Kind, MOUNTS, Outcome, Promises};
 use excuses::Excuses;
 
 /// The promise that is broken.
@@ -60,8 +60,8 @@ impl Verdict {
 }
 
 /// Judges the calls of a round, in the order of their start. `episodes` are all of the run so far.
-pub(crate) fn round(calls: &[Call], episodes: &[Episode]) -> Verdict {
-    let excuses = Excuses::new(calls, episodes);
+pub(crate) fn round(calls: &[Call], episodes: &[Episode], promises: Promises) -> Verdict {
+    let excuses = Excuses::new(calls, episodes, promises);
     let mut verdict = Verdict::default();
     let mut objects: BTreeMap<(&str, Kind, Option<&str>), Vec<&Call>> = BTreeMap::new();
     for call in calls {

@@ -28,7 +28,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use self::buckets::Buckets;
 pub(crate) use self::buckets::{BucketUse, COLD};
-use crate::history::{Clock, Effect, MOUNTS, Micros};
+use crate::history::{Clock, Effect, MOUNTS, Micros, Promise, Promises};
 
 /// The hosts on which the replicas begin.
 pub(crate) const REPLICAS: [&str; 4] = ["replica-0", "replica-1", "replica-2", "replica-3"];
@@ -42,9 +42,13 @@ pub(crate) const CONFINED: usize = 2;
 /// The options of each mount from level 4. With little memory, it drops most of a large file.
 const OPTIONS: [&[&str]; MOUNTS.len()] =
     [&["-o", "async_append,async_write,compress"], &[], &["--own-bytes", "16M"]];
+/// The mount that may write behind: as one of the last release, or with these options.
+const BEHIND: (usize, &[&str]) = (1, &["-o", "write_behind,soft"]);
+/// It has them in one of so many seeds.
+const BEHIND_SEEDS: u64 = 3;
 const SUBTREE: &str = "work";
 /// The hosts that run the last release in a mixed cluster.
-const OLD_HOSTS: [&str; 3] = [REPLICAS[0], REPLICAS[2], MOUNTS[1]];
+const OLD_HOSTS: [&str; 3] = [REPLICAS[0], REPLICAS[2], MOUNTS[BEHIND.0]];
 /// The program of replicas that lie.
 pub(crate) const LIAR: &str = "bftfs-node-byzantine";
 /// Time that a process has to mount, or to send what it has and end.
@@ -58,6 +62,7 @@ pub(crate) struct Cluster {
     programs: PathBuf,
     /// The programs of the earlier release, if the cluster is mixed.
     pub(crate) old: Option<PathBuf>,
+    pub(crate) promises: Promises,
     /// Whether several organisations own it.
     is_joint: bool,
     buckets: Option<Buckets>,
@@ -79,6 +84,7 @@ impl Cluster {
         dir: &Path,
         programs: &Path,
         old: Option<PathBuf>,
+        seed: u64,
         clock: Clock,
         is_joint: bool,
         is_cold: bool,
@@ -92,6 +98,7 @@ impl Cluster {
             clock,
             hangs: AtomicBool::new(false),
             programs: programs.to_owned(),
+            promises: promises(seed, old.is_some()),
             old,
             is_joint,
             buckets: is_cold.then(|| Buckets::start(dir, &testbed)).transpose()?,
@@ -188,7 +195,8 @@ impl Cluster {
 
     /// Mounts the live files, in place of a dead mount if there is one.
     pub(crate) fn mount(&self, mount: usize) -> Result<()> {
-        self.mount_with(mount, OPTIONS[mount])
+        let is_told = self.promises[mount] == Promise::Synced && self.old.is_none();
+        self.mount_with(mount, if is_told { BEHIND.1 } else { OPTIONS[mount] })
     }
 
     pub(crate) fn mount_with(&self, mount: usize, options: &[&str]) -> Result<()> {
@@ -358,6 +366,14 @@ impl Cluster {
         wait_until(PATIENCE, || self.status(host).is_some());
         self.status(host).with_context(|| format!("the process on {host} does not end"))
     }
+}
+
+fn promises(seed: u64, is_mixed: bool) -> Promises {
+    let mut promises = [if is_mixed { Promise::SafeAtLevel5 } else { Promise::Safe }; MOUNTS.len()];
+    if is_mixed || seed.is_multiple_of(BEHIND_SEEDS) {
+        promises[BEHIND.0] = Promise::Synced;
+    }
+    promises
 }
 
 fn log(dir: &Path, host: &str) -> PathBuf {

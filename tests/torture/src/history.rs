@@ -8,6 +8,21 @@ use serde::{Deserialize, Serialize};
 /// The mounts, named after their hosts and clients. The last one is confined to a subtree.
 pub(crate) const MOUNTS: [&str; 3] = ["alice", "bob", "carol"];
 
+/// What a mount promises, by its release, its options and the level of the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Promise {
+    /// The default: what has returned is safe, calls wait, and unsent writes are sent again.
+    Safe,
+    /// The same at level 5, where only appends are sent again.
+    SafeAtLevel5,
+    /// `-o write_behind,soft`, and the last release: what was synced is safe, and calls time out.
+    Synced,
+}
+
+/// That of each mount.
+pub(crate) type Promises = [Promise; MOUNTS.len()];
+
 /// Microseconds since the run began.
 pub(crate) type Micros = u64;
 pub(crate) const SECOND: Micros = 1_000_000;
@@ -208,7 +223,8 @@ pub(crate) enum Outcome {
     Hung,
 }
 
-/// An operation of a program, which may be several system calls.
+/// An operation of a program, which may be several system calls. It closes the files that it opens,
+/// and fails if a close does.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Call {
     /// Index into [`MOUNTS`].

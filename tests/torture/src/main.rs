@@ -39,7 +39,8 @@ const CANNOT_RUN: u8 = 77;
 #[command(name = "bftfs-torture", version)]
 #[command(after_help = "Exit status: 0 passed, 1 failed, 2 wrong usage, 77 cannot run here.")]
 struct Cli {
-    /// Determines the faults and the choices of the programs, but not their timing [default: any]
+    /// Determines the faults and the choices of the programs, but not their timing. With a multiple
+    /// of 3, one mount has `-o write_behind,soft` [default: any]
     #[arg(long)]
     seed: Option<u64>,
     /// How long to work. The backup at the end takes some more
@@ -157,13 +158,15 @@ fn torture(cli: Cli) -> Result<ExitCode> {
     let clock = Clock::start();
     let (large, cold) = (cli.large || cli.cold, cli.cold.then(BucketUse::default));
     let mut report = Report { seed, began, large, cold, ..Report::default() };
-    let ran =
-        Cluster::start(&dir, &programs, old, clock, cli.joint, cli.cold).and_then(|cluster| {
+    let ran = Cluster::start(&dir, &programs, old, seed, clock, cli.joint, cli.cold).and_then(
+        |cluster| {
+            report.promises = cluster.promises.into();
             let ran = Run::new(&cluster, &mut report, temper)
                 .and_then(|mut run| run.torture(cli.minutes));
             let stopped = cluster.stop();
             ran.and(stopped)
-        });
+        },
+    );
     report.seconds = clock.now() / SECOND;
     report.error = ran.err().map(|error| format!("{error:#}"));
     report.passed = report.error.is_none() && report.violations.is_empty();

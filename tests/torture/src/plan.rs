@@ -259,7 +259,7 @@ fn replica_fault(random: &mut Rng, hosts: &[&'static str]) -> (Fault, Range<u64>
     let (count, lengths_ms) = match random.u8(..12) {
         0..9 => (1, 1000..15_000),
         9..11 => (random.usize(2..=4), 2000..12_000),
-        // Longer than the timeout of a call.
+        // Longer than the deadline of `-o soft`.
         _ => (random.usize(2..=4), 31_000..36_000),
     };
     hosts.truncate(count);

@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use crate::check::{Breach, Verdict, Violation};
 use crate::cluster::{BucketUse, GOOD_LINK};
-use crate::history::{Action, Call, Kind, Outcome, SECOND};
+use crate::history::{Action, Call, Kind, MOUNTS, Outcome, Promise, SECOND};
 use crate::workload;
 
 /// Violations of one kind that are printed. The kept directory has all.
@@ -38,6 +38,8 @@ pub(crate) struct Report {
     pub(crate) seconds: u64,
     /// When the run began, in UTC as in the logs. Times of calls and faults count from it.
     pub(crate) began: String,
+    /// That of each mount.
+    pub(crate) promises: Vec<Promise>,
     pub(crate) rounds: usize,
     pub(crate) calls: usize,
     pub(crate) syncs: usize,
@@ -142,6 +144,9 @@ impl Report {
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{} rounds in {} s: {}", self.rounds, self.seconds, self.progress())?;
+        for (mount, _) in MOUNTS.iter().zip(&self.promises).filter(|it| *it.1 == Promise::Synced) {
+            writeln!(f, "{mount} writes behind, and may lose what was not synced")?;
+        }
         writeln!(f, "{:<18}{:>8}{:>8}", "work", "changes", "reads")?;
         for (kind, Work { changes, reads }) in &self.work {
             writeln!(f, "  {:<16}{changes:>8}{reads:>8}", format!("{kind:?}").to_lowercase())?;

@@ -247,7 +247,7 @@ impl<'a> Run<'a> {
         let new = &self.episodes[judged..];
         self.append("history.jsonl", &calls)?;
         self.append("faults.jsonl", new)?;
-        let mut verdict = check::round(&calls, &self.episodes);
+        let mut verdict = check::round(&calls, &self.episodes, self.cluster.promises);
         verdict.violations.extend(new.iter().filter_map(|new| check::exit(new, &self.episodes)));
         self.report.add(&calls, verdict);
         Ok(())

@@ -253,7 +253,7 @@ impl Round {
         let place = if random.u8(..4) == 0 { existing } else { self.top() };
         let id = self.id();
         let tree = format!("{place}/tree-{id}");
-        // A look ends the delegation. Most come after the copy, when much of it is not sent.
+        // A look ends the delegation. Most come after the copy, when it may still be unsent.
         let early = random.u8(..4) == 0;
         self.trees.lock().extend(early.then(|| tree.clone()));
         agent.call(Kind::Tree, &tree, Action::Change { id, sync: false, wait: false })?;

@@ -47,11 +47,13 @@ pub(super) fn check(calls: &[&Call], excuses: &Excuses<'_>, verdict: &mut Verdic
         // A mount shows its own changes before it loses them.
         let own_loss = |id: &u32| absent.get(id).is_some_and(|lost| lost.mount == read.mount);
         let ids: Vec<u32> = ids.iter().copied().filter(|id| !own_loss(id)).collect();
-        if let Some(at) = (0..ids.len()).find(|at| order.get(*at) != ids.get(*at)) {
+        let at = ids.iter().zip(order.iter()).take_while(|(id, last)| id == last).count();
+        let is_early = |id| appends.get(id).is_some_and(|append| excuses.may_precede(read, append));
+        if !ids[at..].iter().all(is_early) {
             let text = format!("{read} has {} as entry {at}, but the {last} has not", ids[at]);
             return verdict.add(Breach::NotLinearizable, read, text);
         }
-        placed.push((2 * ids.len(), read));
+        placed.push((2 * at, read));
     }
     follows_real_time(placed, verdict);
 }

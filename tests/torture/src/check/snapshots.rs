@@ -1,4 +1,4 @@
-//! A list or register in a snapshot never changes, has all that was synced before the snapshot was
+//! A list or register in a snapshot never changes, has all that was safe before the snapshot was
 //! asked for and nothing that was begun after it was taken, and is gone after its removal.
 
 use super::excuses::Excuses;
@@ -33,10 +33,10 @@ pub(super) fn check(
         return verdict.add(Breach::Garbled, first, text);
     };
     let is_list = |call: &Call| matches!(call.outcome, Outcome::List(_));
-    for synced in earlier.clone().filter(|change| excuses.is_durable(change, take.span.start)) {
-        let may_replace = |it: &Call| !is_list(first) && it.effective() >= synced.span.start;
-        if !shown.iter().any(|it| it.id() == synced.id() || may_replace(it)) {
-            return verdict.add(Breach::Lost, first, format!("{synced} is missing at the {first}"));
+    for safe in earlier.clone().filter(|change| excuses.is_durable(change, take.span.start)) {
+        let may_replace = |it: &Call| !is_list(first) && it.effective() >= safe.span.start;
+        if !shown.iter().any(|it| it.id() == safe.id() || may_replace(it)) {
+            return verdict.add(Breach::Lost, first, format!("{safe} is missing at the {first}"));
         }
     }
     let last = live.iter().rfind(|call| is_list(call) && call.span.start > take.effective());

@@ -1,13 +1,17 @@
-//! Small histories: each violation is found, and each excuse excuses only its case.
+//! Small histories: each violation is found, and each excuse excuses only its case. Here all mounts
+//! write behind, which excuses most.
+
+mod default;
 
 use rustix::io::Errno;
 
 use super::Breach::{Changed, Error, Garbled, Hang, LockShared, Lost, NotLinearizable};
 use super::*;
-use crate::history::{Action, Attack, Failure, Op, SECOND, Span};
+use crate::history::{Action, Attack, Failure, Op, Promise, SECOND, Span};
 
 const ALICE: usize = 0;
 const BOB: usize = 1;
+const BEHIND: Promises = [Promise::Synced; MOUNTS.len()];
 
 fn span(start: u64, end: u64) -> Span {
     Span { start: start * SECOND, end: end * SECOND }
@@ -57,10 +61,16 @@ fn fault(effect: Effect, start: u64, end: u64) -> Episode {
     Episode { kind: "fault", detail: String::new(), span: span(start, end), effect }
 }
 
+fn breaches(calls: &[Call], episodes: &[Episode], promises: Promises) -> Vec<Breach> {
+    round(calls, episodes, promises).violations.iter().map(|violation| violation.breach).collect()
+}
+
+fn of_kind(kind: Kind, calls: &[Call]) -> Vec<Call> {
+    calls.iter().map(|call| Call { op: Op { kind, ..call.op.clone() }, ..call.clone() }).collect()
+}
+
 fn judge(kind: Kind, calls: &[Call], episodes: &[Episode]) -> Vec<Breach> {
-    let mut calls = calls.to_vec();
-    calls.iter_mut().for_each(|call| call.op.kind = kind);
-    round(&calls, episodes).violations.iter().map(|violation| violation.breach).collect()
+    breaches(&of_kind(kind, calls), episodes, BEHIND)
 }
 
 fn log(calls: &[Call], episodes: &[Episode]) -> Vec<Breach> {
@@ -120,7 +130,7 @@ fn a_mount_loses_only_the_end_of_its_changes() {
     let killed = [fault(Effect::Killed(ALICE), 10, 11)];
     let left = |ids| [change(ALICE, 1, 1), change(ALICE, 3, 2), list(BOB, 20, ids)];
     assert_eq!(log(&left(&[1]), &killed), []);
-    assert_eq!(round(&left(&[]), &killed).excused_losses, 2);
+    assert_eq!(round(&left(&[]), &killed, BEHIND).excused_losses, 2);
     assert_eq!(log(&left(&[2]), &killed), [Lost]);
 }
 
@@ -286,8 +296,12 @@ fn a_backup_has_the_same_files() {
     }
 }
 
-/// Judges with a snapshot that is taken at 10 s and removed at 50 s.
 fn snapshot(kind: Kind, live: &[Call], reads: &[Call], episodes: &[Episode]) -> Vec<Breach> {
+    breaches(&with_snapshot(kind, live, reads), episodes, BEHIND)
+}
+
+/// A history with a snapshot that is taken at 10 s and removed at 50 s.
+fn with_snapshot(kind: Kind, live: &[Call], reads: &[Call]) -> Vec<Call> {
     let on =
         |kind, path, call: &Call| Call { op: Op::new(kind, path, call.op.action), ..call.clone() };
     let commands = [change(BOB, 10, 99), call(BOB, 50, Action::Remove, Outcome::Done)];
@@ -296,7 +310,7 @@ fn snapshot(kind: Kind, live: &[Call], reads: &[Call], episodes: &[Episode]) -> 
     let read = Op::new(kind, "file", Action::Read).at("s");
     calls.extend(reads.iter().map(|call| Call { op: read.clone(), ..call.clone() }));
     calls.sort_by_key(|call| call.span.start);
-    round(&calls, episodes).violations.iter().map(|violation| violation.breach).collect()
+    calls
 }
 
 #[test]
