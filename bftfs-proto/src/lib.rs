@@ -23,6 +23,7 @@ pub mod contents;
 pub mod engine;
 pub mod epochs;
 pub mod evidence;
+pub mod expired;
 pub mod frame;
 pub mod level;
 pub mod members;

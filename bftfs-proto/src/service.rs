@@ -140,6 +140,13 @@ pub trait Service: Caching {
         nudges: &mut Vec<Nudge>,
     );
 
+    /// Whether an operation with this result may have changed something that outlasts its session.
+    /// The result is then [kept](crate::expired) when the session expires. Any other operation is
+    /// executed again if its reply was lost. So a result with contents should give false.
+    fn is_lasting(&self, _result: &Bytes) -> bool {
+        true
+    }
+
     /// Selects the keys whose values a replica [keeps in memory](Tree::keep_in_memory). They must
     /// include all that [`Self::members`], [`Self::revoked`] and [`Self::level`] read: only an
     /// operation can wait for a damaged value to be repaired.

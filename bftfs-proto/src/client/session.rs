@@ -16,7 +16,7 @@ use crate::types::{Mono, ReplicaId, SessionId, SlotIndex};
 use super::calls::{Call, Submission};
 use super::queue::Priority;
 use super::retry::{RETRY_NANOS, RETRY_NANOS_MAX};
-use super::{Client, ClientEvent, ClientOutput, Failure};
+use super::{Client, ClientOutput, Failure};
 
 /// The fraction of the session timeout after which an idle client uses its session.
 const USE_PART: (u64, u64) = (3, 8);
@@ -110,19 +110,7 @@ impl Client {
         self.refusing.len() >= self.cluster.quorum()
     }
 
-    /// The replicas closed the session. Its outstanding operations may have been executed, so they
-    /// are not repeated in a new session: that could execute them twice. `call` is the one that
-    /// returned the news.
-    pub(super) fn lose_session(&mut self, call: &Call) {
-        self.reset_cache();
-        self.outputs.push_back(ClientOutput::Event(ClientEvent::SessionLost));
-        self.complete_submission(&call.submission, Err(Failure::SessionLost));
-        self.fail_ordered();
-        self.nonce = self.nonce.wrapping_add(1);
-        self.open_session();
-    }
-
-    fn fail_ordered(&mut self) {
+    pub(super) fn fail_ordered(&mut self) {
         for call in self.calls.drain_ordered() {
             self.complete_submission(&call.submission, Err(Failure::SessionLost));
         }
@@ -159,9 +147,9 @@ impl Client {
             for submission in self.queue.drain() {
                 self.complete_submission(&submission, Err(Failure::Deadline));
             }
-            if self.session_refused {
+            if self.session_refused || self.inquiry.is_some() {
                 // There is no session to close, and none must be opened.
-                self.calls.remove(&Tag::Open(self.nonce));
+                self.calls.remove(&self.inquiry.take().unwrap_or(Tag::Open(self.nonce)));
                 self.left();
             }
             self.close_session();

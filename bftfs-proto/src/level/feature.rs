@@ -37,6 +37,7 @@ features! {
     4 ParkedRequests "A request that lacks blocks waits unordered, and its client may cancel it.",
     4 SeveralRequests "An administrator has several requests, and learns why one has ended.",
     5 RevokedKeys "A revocation ends the client's sessions and its key, from a barrier on.",
+    6 ExpiredSessions "A session that expires leaves a record of its last requests.",
     // Delegations.
     2 Budgets "A log has a budget, and a refused change ends the delegations of its session.",
     2 RoomRecalls "Holders return the room that is set aside for them when others need it.",
@@ -54,6 +55,7 @@ features! {
     3 LockCustody "Operations on locks are refused while a session keeps those itself.",
     4 RisingTimes "No change in a log gets the time of one in an earlier log.",
     4 BoundedGrants "A grant reads a bounded number of records, and each takes a step.",
+    6 Lanes "Logs have two lanes. A change in one gives a file a later ctime than it has.",
     // Files.
     2 RenamesAcrossRanges "A delegated rename finds a loop through directories of other ranges.",
     2 WhiteoutAcls "A whiteout needs room for the ACL that it inherits.",

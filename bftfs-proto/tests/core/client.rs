@@ -1,6 +1,7 @@
 //! The client accepts only what a quorum agrees on, and gives up at its deadline.
 
 mod forgotten;
+mod inquiry;
 mod repliers;
 mod slow_link;
 
@@ -572,23 +573,6 @@ fn a_deadline_applies_while_the_session_is_being_opened() {
 }
 
 #[test]
-fn a_lost_session_is_reported_and_replaced() {
-    let mut mount = Mount::new();
-    mount.submit(1, How::Ordered, b"x");
-    mount.submit(2, How::Ordered, b"y");
-    let gone = reply(ordered(1), Answer::NoSession);
-    assert_eq!(mount.receive(0, &gone), []);
-    assert_eq!(mount.receive(1, &gone), []);
-    let lost = |ticket| Sent::Done(ticket, Err(Failure::SessionLost));
-    assert_eq!(
-        mount.receive(2, &gone),
-        [Sent::Event(ClientEvent::SessionLost), lost(1), lost(2), Sent::Request(Body::Open(2, 10))],
-        "who keeps something in it hears that first"
-    );
-    assert_eq!(mount.client.session(), None);
-}
-
-#[test]
 fn an_outdated_number_is_replaced_by_a_higher_one() {
     let mut mount = Mount::fresh();
     mount.submit(1, How::Ordered, b"x");
@@ -638,7 +622,10 @@ fn an_idle_user_is_told_that_the_session_was_lost() {
     assert_eq!(mount.tick(), [operation(1, b"")]);
     let gone = reply(ordered(1), Answer::NoSession);
     assert_eq!([mount.receive(0, &gone), mount.receive(1, &gone)], [[], []]);
-    let told = [Sent::Event(ClientEvent::SessionLost), Sent::Request(Body::Open(2, 10))];
+    let told = [
+        Sent::Event(ClientEvent::SessionLost { is_settled: true }),
+        Sent::Request(Body::Open(2, 10)),
+    ];
     assert_eq!(mount.receive(2, &gone), told);
 }
 

@@ -10,6 +10,7 @@ mod choice;
 mod client;
 mod evidence;
 mod execution;
+mod expired;
 mod far;
 mod fast_path;
 mod frames;

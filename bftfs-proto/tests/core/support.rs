@@ -10,6 +10,7 @@ use bftfs_proto::contents::{Contents, PIECE_BYTES, WholePiece};
 use bftfs_proto::engine::{Input, Output, Record, To};
 use bftfs_proto::evidence::Evidence;
 use bftfs_proto::frame::{Verified, verify};
+use bftfs_proto::level::{LEVEL, LEVEL_MIN};
 use bftfs_proto::members::Members;
 use bftfs_proto::message::{
     Answer, Basis, Batch, Body, Checkpoint, Decided, Fetch, Message, Phase, PrePrepare, Promise,
@@ -51,6 +52,9 @@ pub(crate) const NUDGE: &[u8] = b"nudge ";
 /// Before the encoding of new members.
 pub(crate) const MEMBERS: &[u8] = b"members ";
 
+/// This operation raises the level to that of the program.
+pub(crate) const RAISE: &[u8] = b"raise";
+
 /// The whole string is one object.
 pub(crate) const TEXT: Object = Object(1);
 
@@ -80,6 +84,8 @@ impl Service for Appends {
         }
         if let Some(members) = operation.strip_prefix(MEMBERS) {
             state.insert(MEMBERS, members.to_vec());
+        } else if &operation[..] == RAISE {
+            state.insert(RAISE, Vec::new());
         } else if &operation[..] != GET {
             state.note_changed(if &operation[..] == b"anything" { Object::ALL } else { TEXT }.0);
             state.upsert(b"text", |text| text.extend_from_slice(operation));
@@ -110,7 +116,15 @@ impl Service for Appends {
     fn session_closed(&self, _: &mut Tree, _: SessionId, _: Wall, _: &mut Vec<Nudge>) {}
 
     fn resident(&self) -> fn(&[u8]) -> bool {
-        |key| key == MEMBERS
+        |key| key == MEMBERS || key == RAISE
+    }
+
+    fn level(&self, state: &Tree) -> u32 {
+        if state.uncounted(|| state.contains(RAISE)) { LEVEL } else { LEVEL_MIN }
+    }
+
+    fn is_lasting(&self, result: &Bytes) -> bool {
+        !result.ends_with(b"fleeting")
     }
 
     fn members(&self, state: &Tree, known: u64) -> Option<Members> {

@@ -129,6 +129,7 @@ impl<S: Service> State<S> {
     /// ones stay used, so that old requests cannot be replayed if the key comes back.
     fn end_key(&mut self, client: ClientId, time: Wall) {
         self.sessions_of(client).into_iter().for_each(|(id, _)| self.close(id, time));
+        self.forget_expired(client, 0);
         #[cfg(feature = "faults")]
         if self.opens_any {
             return;
