@@ -22,8 +22,19 @@ pub fn execute(
     nudges: &mut Vec<Nudge>,
 ) -> Outcome {
     admitted.check_place_in(tree, circumstances.session)?;
+    let condition = admitted.call.operation.resendable_file().zip(admitted.unchanged_since);
+    if let Some((ino, since)) = condition
+        && admitted.reader(tree, circumstances.session).inode(ino)?.ctime > since
+    {
+        return Err(Errno::ESTALE);
+    }
     let ordered = Ordered { tree, admitted: &admitted, circumstances, nudges };
-    let outcome = admitted.call.operation.execute(ordered);
+    let mut outcome = admitted.call.operation.execute(ordered);
+    // The next condition needs the new ctime.
+    if let (Some((ino, _)), Ok(response)) = (condition, &mut outcome) {
+        // The sweep that follows a change may have freed a file without a name.
+        *response = admitted.reader(tree, circumstances.session).getattr(ino)?;
+    }
     admitted.show(tree, outcome)
 }
 

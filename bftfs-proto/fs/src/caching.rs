@@ -43,6 +43,10 @@ impl Caching for FileSystem {
         let (Ok(call), Ok(outcome)) = (Call::decode(operation), decode_outcome(result)) else {
             return Vec::new();
         };
+        // Its credentials are those of the call in it.
+        if let Operation::IfUnchanged { .. } = call.operation {
+            return Vec::new();
+        }
         if let Ok(Response::Delegated { attributes, .. }) = &outcome {
             return Vec::from([held(attributes.ino)]);
         }
@@ -319,7 +323,14 @@ fn scope(operation: &Operation) -> Scope {
             return Scope::Everything;
         }
         // The answers about delegated files do not come from the replicas.
-        Operation::Log { returned, .. } => returned.iter().map(|top| delegation(*top)).collect(),
+        Operation::Log { returned, .. } | Operation::LaneLog { returned, .. } => {
+            returned.iter().map(|top| delegation(*top)).collect()
+        }
+        Operation::IfUnchanged { .. } => {
+            return operation
+                .split_condition()
+                .map_or(Scope::Everything, |it| scope(&it.0.operation));
+        }
         Operation::Readlink { ino, .. }
         | Operation::Accessed { ino, .. }
         | Operation::Read { ino, .. }

@@ -77,7 +77,9 @@ impl Call {
     fn data_mut(&mut self) -> Option<&mut Bytes> {
         let (Operation::Write { data, .. }
         | Operation::WriteBack { data, .. }
-        | Operation::Log { data, .. }) = &mut self.operation
+        | Operation::Log { data, .. }
+        | Operation::LaneLog { data, .. }
+        | Operation::IfUnchanged { data, .. }) = &mut self.operation
         else {
             return None;
         };
@@ -153,6 +155,7 @@ pub fn is_urgent(call: &Bytes) -> bool {
     matches!(
         Call::decode(call).map(|call| call.operation),
         Ok(Operation::Log { .. }
+            | Operation::LaneLog { .. }
             | Operation::Gathered { .. }
             | Operation::TakeCustody { .. }
             | Operation::ReturnCustody { .. }

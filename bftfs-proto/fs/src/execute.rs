@@ -135,8 +135,13 @@ impl Operation {
                 on.change(|fs| fs.mkdir_delegated(parent, name, mode))
             }
             Self::Log { first, ref entries, ref returned, ref data } => {
-                on.change(|fs| fs.replay(first, entries, data, returned))
+                on.change(|fs| fs.replay((None, first), entries, data, returned))
             }
+            Self::LaneLog { lane, first, ref entries, ref returned, ref data } => {
+                on.change(|fs| fs.replay((Some(lane), first), entries, data, returned))
+            }
+            // Its admission replaces a well-formed one by the change in it.
+            Self::IfUnchanged { .. } => on.change(|_| Err(Errno::EINVAL)),
             Self::Holds { ino } => on.read(|fs| fs.holds(ino)),
             Self::Reclaim { ino } => on.change(|fs| fs.reclaim(ino, None)),
             Self::ReclaimGrant { ino, since } => on.change(|fs| fs.reclaim(ino, Some(since))),

@@ -17,7 +17,7 @@ pub use crate::layout::{
     REMOVED_BLOCKS_MAX, SUPERBLOCK_KEY, Slot, Superblock, table,
 };
 pub use crate::policy::{WARNING_NANOS, WARNINGS};
-pub use crate::replay::LOG_STEPS_MAX;
+pub use crate::replay::{LOG_STEPS_MAX, affected_files};
 pub use crate::rules::Admitted;
 pub use crate::sessions::delegation::{
     DELEGATIONS_MAX, NUMBERS_AT_ONCE, UNSENT_BYTES_MAX, new_top, swap_next_number,

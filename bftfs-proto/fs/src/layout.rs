@@ -485,6 +485,13 @@ pub(crate) fn holder_client_key(session: SessionId) -> [u8; 10] {
     key
 }
 
+/// How far a holder's express lane was executed, from level 6 on.
+pub(crate) fn express_key(session: SessionId) -> [u8; 10] {
+    let mut key = holder_client_key(session);
+    key[9] = 1;
+    key
+}
+
 /// The registry of clients as a whole.
 pub(crate) const REGISTRY_KEY: &[u8] = &[table::CLIENT];
 /// The cursor of the index of names.

@@ -56,7 +56,7 @@ pub use inspect::{inspect, statistics};
 pub use level::{LEVEL, LevelOf, agreed_level, claimed_level, level_report};
 pub use operation::{
     AdminLogEntry, AdminRequest, Allocation, COPY_BYTES_MAX, Capacity, DirectoryEntry, DiskSpace,
-    IdRange, Lock, LockClass, LockKind, LockQuestion, Logged, OPERATION_STEPS_MAX, Operation,
+    IdRange, Lane, Lock, LockClass, LockKind, LockQuestion, Logged, OPERATION_STEPS_MAX, Operation,
     Outcome, RANGES_MAX, READ_BYTES_MAX, READDIR_BYTES_MAX, RELEASES_MAX, RUNS_MAX,
     RegisteredClient, RenameMode, Response, Rule, SetAttributes, Sought, Touch, WRITE_BYTES_MAX,
     XattrMode, access, masked,

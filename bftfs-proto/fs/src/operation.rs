@@ -22,7 +22,7 @@ use crate::attributes::{FileType, Ino, Time};
 
 pub(crate) use arguments::unmasked;
 pub use arguments::{
-    Allocation, DiskSpace, Lock, LockClass, LockKind, LockQuestion, Logged, RenameMode,
+    Allocation, DiskSpace, Lane, Lock, LockClass, LockKind, LockQuestion, Logged, RenameMode,
     SetAttributes, Sought, Touch, XattrMode, masked,
 };
 pub use authors::AuthorRun;
@@ -714,5 +714,30 @@ pub enum Operation {
     WithdrawRequest {
         /// See [`AdminRequest::digest`].
         change: Digest,
+    },
+    /// As [`Self::Log`], in one of two sequences that may overtake each other. Returns
+    /// [`Response::LaneReplayed`].
+    LaneLog {
+        /// The sequence. [`Self::Log`] continues the main one.
+        lane: Lane,
+        /// The number of the first operation, counted from 0 in each lane of a session.
+        first: u64,
+        /// The operations, in order.
+        entries: Vec<Logged>,
+        /// Directories whose delegations the session returns after that.
+        returned: Vec<Ino>,
+        /// The encoded calls, one after the other.
+        #[serde(skip)]
+        data: Bytes,
+    },
+    /// Executes a write or a change of attributes, unless its file has changed since some time.
+    /// Returns [`Response::Attributes`] with the new ones, or [`crate::Errno::ESTALE`].
+    /// [`crate::Errno::EINVAL`] if it is no such change.
+    IfUnchanged {
+        /// The latest ctime that the file may have.
+        since: Time,
+        /// The encoded call. A nested operation could be nested without end.
+        #[serde(skip)]
+        data: Bytes,
     },
 }

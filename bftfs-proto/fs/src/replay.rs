@@ -3,16 +3,21 @@
 //! From level 2 on, a change that is refused ends all delegations of its session. So the replicas
 //! always have the changes up to some moment: no later one is applied without those before it.
 
+use alloc::vec::Vec;
+
 use bftfs_proto::types::Wall;
+use bftfs_state::Tree;
 use bytes::Bytes;
 
 use crate::attributes::{Ino, Time};
 use crate::budget::{charge, execute_within};
 use crate::call::Call;
 use crate::errno::Errno;
-use crate::layout::{self, Inode};
+use crate::layout::{self, Dentry, Inode, NAME_BYTES_MAX};
 use crate::level::{Feature, has, has_operation};
-use crate::operation::{Logged, OPERATION_STEPS_MAX, Operation, Outcome, Response, Rule};
+use crate::operation::{
+    Lane, Logged, OPERATION_STEPS_MAX, Operation, Outcome, RELEASES_MAX, Response, Rule,
+};
 use crate::rules::Admitted;
 use crate::sessions::delegation::{
     Delegation, Holder, NUMBERS_AT_ONCE, UNSENT_BYTES_MAX, swap_next_number,
@@ -33,18 +38,46 @@ fn after(time: Time) -> Time {
     Wall(time.to_wall().0.saturating_add(1)).into()
 }
 
+/// The files that an operation names, and those that it removes, moves or opens by their names.
+pub fn affected_files(tree: &Tree, operation: &mut Operation) -> Vec<Ino> {
+    let mut files = operation.files().unwrap_or_default();
+    // A longer list is refused.
+    files.truncate(RELEASES_MAX);
+    let mut add = |parent: Ino, name: &Bytes| {
+        let key = (name.len() <= NAME_BYTES_MAX).then(|| layout::dentry_key(parent, name));
+        files.extend(key.and_then(|key| layout::load(tree, &key)).map(|it: Dentry| it.ino));
+    };
+    if let Operation::Create { parent, name, .. }
+    | Operation::Unlink { parent, name, .. }
+    | Operation::Rmdir { parent, name, .. }
+    | Operation::Rename { parent, name, .. } = &*operation
+    {
+        add(*parent, name);
+    }
+    if let Operation::Rename { new_parent, new_name, .. } = &*operation {
+        add(*new_parent, new_name);
+    }
+    files
+}
+
 impl Writer<'_> {
     /// Executes the operations of a log that were not executed yet, as far as one operation may.
-    /// When all are, ends the delegations that the session returns.
+    /// When all are, ends the delegations that the session returns. Without a lane, it is an
+    /// [`Operation::Log`].
     pub(crate) fn replay(
         &mut self,
-        first: u64,
+        (lane, first): (Option<Lane>, u64),
         entries: &[Logged],
         data: &Bytes,
         returned: &[Ino],
     ) -> Outcome {
         let before = self.reader().holder().ok_or(Errno::ESTALE)?;
-        let mut holder = before;
+        let (mut holder, express) = (before, layout::express_key(self.session));
+        if lane == Some(Lane::Express) {
+            (holder.executed, holder.last) = layout::load(self.tree, &express).unwrap_or_default();
+        }
+        let has_lanes = lane == Some(Lane::Express)
+            || has(self.tree, Feature::Lanes) && self.tree.contains(&express);
         let (mut refused, mut is_broken, mut calls) = (0, false, data.clone());
         let has_budget = has(self.tree, Feature::Budgets);
         let granted = self.tree.uncounted(|| self.reader().granted_rule());
@@ -73,6 +106,9 @@ impl Writer<'_> {
             }
             // The time is what the holder says, within what is possible.
             holder.last = Time::from(entry.time).max(after(holder.last)).min(self.now);
+            if has_lanes {
+                holder.last = holder.last.max(after(self.last_change(&call))).min(self.now);
+            }
             holder.executed += 1;
             let outcome = if is_broken {
                 Err(Errno::ESTALE)
@@ -86,6 +122,11 @@ impl Writer<'_> {
             // A log that misses a block is discarded. It goes on to find the other ones.
             is_broken |= has_budget && outcome.is_err() && !is_of_lock && !self.tree.has_missed();
             refused += u32::from(outcome.is_err());
+        }
+        let executed = holder.executed;
+        if lane == Some(Lane::Express) {
+            layout::store(self.tree, &express, &(executed, holder.last));
+            (holder.executed, holder.last) = (before.executed, before.last);
         }
         self.save_holder(before, holder);
         if has_budget {
@@ -105,10 +146,24 @@ impl Writer<'_> {
         } else if refused > 0 {
             self.tear_delegations();
         }
-        if holder.executed >= first.saturating_add(entries.len() as u64) {
+        if executed >= first.saturating_add(entries.len() as u64) {
             returned.iter().for_each(|top| self.take_back(*top));
         }
-        Ok(Response::Replayed { executed: holder.executed, refused, is_short })
+        Ok(match lane {
+            None => Response::Replayed { executed, refused, is_short },
+            Some(_) => Response::LaneReplayed { executed, refused, is_short, time: self.now },
+        })
+    }
+
+    /// The latest ctime of the files of a logged call. The other lane may have set it, and a faulty
+    /// holder could hide a change behind a time that a snapshot has seen.
+    fn last_change(&self, call: &Bytes) -> Time {
+        let Ok(mut call) = Call::decode(call) else { return Time::default() };
+        self.tree.uncounted(|| {
+            let files = affected_files(self.tree, &mut call.operation).into_iter();
+            let inodes = files.filter_map(|ino| layout::load(self.tree, &layout::inode_key(ino)));
+            inodes.map(|inode: Inode| inode.ctime).max().unwrap_or_default()
+        })
     }
 
     /// Ends a delegation that the session returns by the number of its directory, or by the next

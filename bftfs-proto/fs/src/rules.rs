@@ -12,7 +12,7 @@ use bftfs_state::Tree;
 use bytes::Bytes;
 
 use crate::admin::registry;
-use crate::attributes::{Attributes, Ino, ROOT};
+use crate::attributes::{Attributes, Ino, ROOT, Time};
 use crate::call::{Call, Credentials, GROUPS_MAX};
 use crate::errno::Errno;
 use crate::execute::{Classifier, Effect};
@@ -173,6 +173,8 @@ impl Rule {
             | Operation::Mkdir { .. }
             | Operation::MkdirDelegated { .. }
             | Operation::Log { .. }
+            | Operation::LaneLog { .. }
+            | Operation::IfUnchanged { .. }
             | Operation::Delegate { .. }
             | Operation::Redelegate { .. }
             | Operation::RedelegateRanges { .. }
@@ -211,6 +213,8 @@ pub struct Admitted {
     client: Option<ClientId>,
     /// The snapshot that it reads.
     at: Option<Moment>,
+    /// It is executed only if its file has no later ctime.
+    pub(crate) unchanged_since: Option<Time>,
     /// Only the digest of a long answer is needed.
     pub(crate) is_for_digest: bool,
 }
@@ -237,9 +241,12 @@ pub(crate) fn admit(
     {
         (call.operation, at) = (read, Some(snapshots::open(tree, number, &rule)?));
     }
+    let (call, unchanged_since) =
+        call.operation.split_condition().map_or((call, None), |(it, since)| (it, Some(since)));
     let mut call = rule.apply(call)?;
     // A holder whose rule was changed may still send what it has.
-    if !(matches!(call.operation, Operation::Log { .. }) && has(tree, Feature::GrantedRules)) {
+    let is_log = matches!(call.operation, Operation::Log { .. } | Operation::LaneLog { .. });
+    if !(is_log && has(tree, Feature::GrantedRules)) {
         rule.check_operation(&call.operation)?;
     }
     if let Some(top) = rule.subtree {
@@ -253,6 +260,7 @@ pub(crate) fn admit(
         rule,
         sweeps: true,
         at,
+        unchanged_since,
         is_for_digest: false,
     })
 }
@@ -276,6 +284,7 @@ impl Admitted {
             top: None,
             client: None,
             at: None,
+            unchanged_since: None,
             is_for_digest: false,
         })
     }
@@ -304,6 +313,7 @@ fn admit_replica(Call { operation, .. }: Call) -> Result<Admitted, Errno> {
         top: None,
         client: None,
         at: None,
+        unchanged_since: None,
         is_for_digest: false,
     })
 }
@@ -472,7 +482,8 @@ impl Admitted {
             | Response::AllRequests { .. }
             | Response::Paths(_)
             | Response::Expired(_)
-            | Response::Replayed { .. } => {}
+            | Response::Replayed { .. }
+            | Response::LaneReplayed { .. } => {}
         }
         outcome
     }

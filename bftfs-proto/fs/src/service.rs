@@ -19,7 +19,7 @@ use crate::admin::registry;
 use crate::admin::replicas;
 use crate::apply::{dry_run, execute, query};
 use crate::attributes::{FileType, ROOT, Time};
-use crate::call::{Credentials, encode_outcome, encode_result};
+use crate::call::{Credentials, decode_outcome, encode_outcome, encode_result};
 use crate::errno::Errno;
 use crate::files::inode::mode_bits;
 use crate::garbage::{sessions, unswept_session};
@@ -197,6 +197,10 @@ impl Service for FileSystem {
         writer.close_session();
         writer.forget_report();
         writer.sweep();
+    }
+
+    fn is_lasting(&self, result: &Bytes) -> bool {
+        !matches!(decode_outcome(result), Ok(Ok(response)) if !response.is_lasting())
     }
 
     fn resident(&self) -> fn(&[u8]) -> bool {

@@ -85,10 +85,15 @@ fn awaited_ino(tree: &Tree, call: &Bytes, is_awaited: impl Fn(&Digest) -> bool) 
     Some(ino)
 }
 
-/// The operations in a log, the read in a call for a snapshot, or else the operation of the call.
+/// The operations in a log, the one that a call wraps, or else that of the call itself.
 fn unwrapped(call: &Bytes) -> Vec<Operation> {
     let Ok(Call { operation, .. }) = Call::decode(call) else { return Vec::new() };
-    if let Operation::Log { entries, mut data, .. } = operation {
+    if let Some((change, _)) = operation.split_condition() {
+        return [change.operation].into();
+    }
+    if let Operation::Log { entries, mut data, .. } | Operation::LaneLog { entries, mut data, .. } =
+        operation
+    {
         let calls = entries.iter().map(|it| data.split_to(data.len().min(it.bytes as usize)));
         return calls.filter_map(|call| Some(Call::decode(&call).ok()?.operation)).collect();
     }

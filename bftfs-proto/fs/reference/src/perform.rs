@@ -147,6 +147,8 @@ impl Reference {
             | Operation::ReportLevel { .. }
             | Operation::MkdirDelegated { .. }
             | Operation::Log { .. }
+            | Operation::LaneLog { .. }
+            | Operation::IfUnchanged { .. }
             | Operation::Holds { .. }
             | Operation::ReclaimGrant { .. }
             | Operation::Reclaim { .. }

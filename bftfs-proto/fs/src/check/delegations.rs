@@ -8,7 +8,7 @@ use bftfs_proto::types::{ClientId, SessionId, Wall};
 
 use super::view::{View, decoded};
 use super::{Tables, record};
-use crate::attributes::Ino;
+use crate::attributes::{Ino, Time};
 use crate::layout::{self, HOLDERS_KEY, Inode, OLD_NUMBERS_KEY, ROOM_KEY, table};
 use crate::operation::Rule;
 use crate::sessions::home::Home;
@@ -27,6 +27,9 @@ impl Tables {
         {
             record::<ClientId>(bytes)?;
             self.holders.get(&SessionId(layout::number_of(holder)?))?;
+        } else if let [table::HOLDER, _, _, _, _, _, _, _, _, 1] = key {
+            record::<(u64, Time)>(bytes)?;
+            self.holders.get(&SessionId(layout::number_of(&key[..9])?))?;
         } else if key.starts_with(&[table::HOME]) {
             layout::number_of(key).and_then(|_| record::<Home>(bytes))?;
         } else if key.starts_with(&[table::RANGE]) {

@@ -85,6 +85,8 @@ impl Operation {
             | Self::ReportLevel { .. }
             | Self::MkdirDelegated { .. }
             | Self::Log { .. }
+            | Self::LaneLog { .. }
+            | Self::IfUnchanged { .. }
             | Self::Holds { .. }
             | Self::Reclaim { .. }
             | Self::Delegate { .. }

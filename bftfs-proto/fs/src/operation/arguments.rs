@@ -188,3 +188,14 @@ pub struct LockQuestion {
     /// When it asked. No other operation has this time.
     pub(crate) time: u64,
 }
+
+/// One of the two sequences of a session's logs. A correct holder has the unconfirmed changes of a
+/// file in only one of them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Lane {
+    /// Where changes go by default.
+    #[default]
+    Main,
+    /// For small changes, while the main lane is busy with the writes of other files.
+    Express,
+}

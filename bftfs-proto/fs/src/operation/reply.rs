@@ -232,6 +232,69 @@ pub enum Response {
     /// `None`. So is the directory of the question. If a `None` is missing, ask again for the
     /// deepest name that lacks it.
     Expired(Vec<Option<Searched>>),
+    /// As [`Self::Replayed`], of one lane.
+    LaneReplayed {
+        /// Operations of this lane that were executed so far.
+        executed: u64,
+        /// How many of this log were refused.
+        refused: u32,
+        /// There is hardly any room left.
+        is_short: bool,
+        /// The agreed time. No change of this log is later, and any by the next user of its files
+        /// is.
+        time: Time,
+    },
+}
+
+impl Response {
+    /// Whether its operation may have changed something that outlasts the session. No such
+    /// response has contents or names of files.
+    pub(crate) const fn is_lasting(&self) -> bool {
+        match self {
+            Self::Done
+            | Self::Attributes(_)
+            | Self::Written { .. }
+            | Self::Removed { .. }
+            | Self::Reached(_)
+            | Self::Capacity(_)
+            | Self::Delegated { .. }
+            | Self::Replayed { .. }
+            | Self::LaneReplayed { .. }
+            | Self::Requested { .. }
+            | Self::Level { .. } => true,
+            // These end with the session.
+            Self::Locked { .. }
+            | Self::Waiting
+            | Self::Asked { .. }
+            | Self::Unlinked { .. }
+            | Self::Held { .. }
+            | Self::Unnamed(_)
+            | Self::Granted { .. }
+            | Self::Regranted { .. }
+            | Self::RegrantedRanges { .. }
+            | Self::Budget { .. }
+            // These only read, or hand over locks.
+            | Self::Data(_)
+            | Self::Target(_)
+            | Self::Entries { .. }
+            | Self::Statistics(_)
+            | Self::Found(_)
+            | Self::Conflict(_)
+            | Self::Clients { .. }
+            | Self::Replicas { .. }
+            | Self::Requests { .. }
+            | Self::AdminLog { .. }
+            | Self::Snapshots(_)
+            | Self::RetainedTop(_)
+            | Self::History(_)
+            | Self::Retention(_)
+            | Self::Authors(_)
+            | Self::Reservations(_)
+            | Self::AllRequests { .. }
+            | Self::Paths(_)
+            | Self::Expired(_) => false,
+        }
+    }
 }
 
 /// A change that administrators have made.

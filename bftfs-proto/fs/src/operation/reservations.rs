@@ -92,6 +92,8 @@ impl Operation {
             | Self::ReportDisk { .. }
             | Self::ReportLevel { .. }
             | Self::Log { .. }
+            | Self::LaneLog { .. }
+            | Self::IfUnchanged { .. }
             | Self::Holds { .. }
             | Self::Reclaim { .. }
             | Self::Delegate { .. }

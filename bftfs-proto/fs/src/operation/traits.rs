@@ -4,8 +4,9 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use super::{HistoryChange, HistoryQuestion, Operation};
-use crate::attributes::Ino;
+use super::{HistoryChange, HistoryQuestion, Operation, SetAttributes};
+use crate::attributes::{Ino, Time};
+use crate::call::Call;
 
 /// Size of a listing that is only read to update the time of last access. Any name fits.
 const TOUCH_BYTES: u32 = 512;
@@ -160,6 +161,8 @@ properties! {
     Gathered:          "gathered",            4,          false, false, [],     [];
     FullBlocks:        "records",             4,          false, false, [],     [];
     WithdrawRequest:   "withdraw request",    4,          false, false, [],     [];
+    LaneLog:           "log",                 6,          false, false, [data], [];
+    IfUnchanged:       "if-unchanged",        6,          false, false, [data], [];
 }
 
 impl HistoryChange {
@@ -234,6 +237,27 @@ impl Operation {
         }
         let named: Vec<Ino> = self.inos().map(|ino| *ino).collect();
         (!named.is_empty() && !matches!(self, Self::MkdirDelegated { .. })).then_some(named)
+    }
+
+    /// The file of a write or of a change of attributes other than the size. Only these can be in
+    /// an [`Self::IfUnchanged`].
+    #[must_use]
+    pub fn resendable_file(&self) -> Option<Ino> {
+        let (Self::Write { ino, .. }
+        | Self::Setattr { ino, set: SetAttributes { size: None, .. }, .. }
+        | Self::Setxattr { ino, .. }
+        | Self::Removexattr { ino, .. }) = *self
+        else {
+            return None;
+        };
+        Some(ino)
+    }
+
+    /// The call in a well-formed [`Self::IfUnchanged`], and the time.
+    pub(crate) fn split_condition(&self) -> Option<(Call, Time)> {
+        let Self::IfUnchanged { since, data } = self else { return None };
+        let call = Call::decode(data).ok()?;
+        call.operation.resendable_file().map(|_| (call, *since))
     }
 
     /// Leaves of an operation that reads only the update of the time of last access.

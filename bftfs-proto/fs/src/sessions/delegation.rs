@@ -464,6 +464,9 @@ impl Writer<'_> {
             self.tree.remove(&layout::holder_client_key(self.session));
             self.forget_granted_rule();
         }
+        if has(self.tree, Feature::Lanes) {
+            self.tree.remove(&layout::express_key(self.session));
+        }
     }
 
     /// Ends the delegations of a client that the replicas refuse from now on. Its mounts give up

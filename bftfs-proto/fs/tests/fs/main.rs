@@ -6,6 +6,7 @@ mod behind;
 mod caching;
 mod capacity;
 mod classes;
+mod conditions;
 mod contents;
 mod damage;
 mod document;

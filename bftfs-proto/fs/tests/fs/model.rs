@@ -167,6 +167,8 @@ pub(super) fn aim(operation: &mut Operation, model: &Reference) {
         | Operation::Gathered { .. }
         | Operation::ChangeHistory(_)
         | Operation::ReportHistory { .. }
+        | Operation::LaneLog { .. }
+        | Operation::IfUnchanged { .. }
         | Operation::Records { .. } => {}
     }
 }
