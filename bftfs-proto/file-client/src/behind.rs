@@ -7,10 +7,13 @@
 //! - An operation is executed here if all its files belong to one delegation, and a quorum promises
 //!   to say when that ends. Otherwise it waits until the delegation was returned.
 //! - Changes go into one log for the whole mount, which is sent after a while, when much was
-//!   changed, or when somebody waits for it. They are numbered and executed in order, so after a
-//!   crash the replicas have the changes up to some moment.
-//! - An operation that changes other files waits until the log before it was executed. So do
-//!   locks, unless this mount keeps them itself (`custody.rs`).
+//!   changed, or when somebody waits for it.
+//! - A change returns when the replicas have it. Only writes, and the first attributes of a new
+//!   file, are acknowledged earlier. If their delegation ends, they are sent again (`resend.rs`).
+//! - With [`BehindSettings::write_behind`], all changes are acknowledged early, and lost with their
+//!   delegation. The replicas have them up to some moment, since a change of other files waits
+//!   until the log before it was executed.
+//! - Locks wait for the log too, unless this mount keeps them itself (`custody.rs`).
 //! - No more is acknowledged than the link carries in about a second (`pace.rs`), and than the
 //!   budget allows that the replicas gave (`terms.rs`). Without a budget, nothing is.
 //! - As an option, appends to other files, and all writes to new ones, are acknowledged early too
@@ -19,9 +22,11 @@
 mod absent;
 mod answers;
 mod appends;
+mod change;
 mod cold;
 mod credit;
 mod custody;
+mod ending;
 mod existing;
 mod held;
 mod knocks;
@@ -34,6 +39,7 @@ mod outside;
 mod pace;
 mod recency;
 mod rescue;
+mod resend;
 mod rewrites;
 mod route;
 mod sending;
@@ -47,7 +53,7 @@ use alloc::vec::Vec;
 use core::ops::Range;
 
 use bftfs_fs::internals::Ranges;
-use bftfs_fs::{Call, Credentials, Errno, Ino, Operation, Outcome};
+use bftfs_fs::{Call, Credentials, Errno, Ino, Operation, Outcome, Time};
 use bftfs_proto::client::{Failure, How};
 use bftfs_proto::config::BULK_BYTES;
 use bftfs_proto::types::{Mono, Now};
@@ -58,6 +64,7 @@ pub use self::rescue::Rescue;
 pub(crate) use self::route::Route;
 
 use crate::cache::AnswerStore;
+use crate::client::faults::FileFault;
 
 use self::appends::Appends;
 use self::cold::Ages;
@@ -66,10 +73,11 @@ use self::custody::Custodies;
 use self::existing::{Form, Wish};
 use self::held::Held;
 use self::knocks::Knocks;
-use self::log::{Log, Sent};
+use self::log::{Log, Prefix, Sent};
 use self::lost::Lost;
 use self::output::FileOutput;
 use self::pace::Pace;
+use self::resend::Resends;
 use self::terms::Terms;
 use self::waits::Waiting;
 
@@ -78,6 +86,9 @@ use self::waits::Waiting;
 pub struct BehindSettings {
     /// Whether to ask for delegations. Without, all operations pass through.
     pub delegates: bool,
+    /// Whether every change in a delegation returns before the replicas have it. Otherwise only
+    /// writes and [`FileCall::Initialize`](crate::FileCall::Initialize) do.
+    pub write_behind: bool,
     /// How long a change may wait until it is sent, in nanoseconds.
     pub commit_nanos: u64,
     /// How long an operation waits here while the replicas order nothing for this mount, in
@@ -93,7 +104,13 @@ impl BehindSettings {
     /// Every change is at the replicas when its call ends.
     #[must_use]
     pub const fn direct(patience_nanos: u64) -> Self {
-        Self { delegates: false, commit_nanos: 0, patience_nanos, bytes_max: 0 }
+        Self {
+            delegates: false,
+            write_behind: false,
+            commit_nanos: 0,
+            patience_nanos,
+            bytes_max: 0,
+        }
     }
 }
 
@@ -121,9 +138,20 @@ pub(crate) struct Submission {
     bytes: usize,
     how: How,
     since: Mono,
+    /// It sets attributes of a new file, and need not wait for the log.
+    initializes: bool,
+    /// It is a write that has found the express lane full.
+    has_overflowed: bool,
+    /// It is sent again, and applies only if its file has no later ctime.
+    unchanged_since: Option<Time>,
 }
 
 impl Submission {
+    fn new(ticket: u64, call: Call, how: How, since: Mono) -> Self {
+        let (initializes, has_overflowed, bytes) = (false, false, call.encoded_len());
+        Self { ticket, call, bytes, how, since, initializes, has_overflowed, unchanged_since: None }
+    }
+
     /// Its size, if it is sent in one queue with large logs. Otherwise 0.
     fn bulk_bytes(&self) -> u64 {
         if self.bytes > BULK_BYTES { self.bytes as u64 } else { 0 }
@@ -196,8 +224,12 @@ pub(crate) struct WriteBehind {
     pub(crate) custodies: Custodies,
     pace: Pace,
     terms: Terms,
-    /// With the position in the log that must be executed before.
-    waiting: VecDeque<(u64, Waiting)>,
+    resends: Resends,
+    /// With the part of the log that must be executed before. All wait for `resends` too.
+    waiting: VecDeque<(Prefix, Waiting)>,
+    /// The ticket of a call that is about to be submitted, and [initializes](Submission) a file.
+    pub(crate) initializer: Option<u64>,
+    pub(crate) fault: Option<FileFault>,
     wish: Wish,
     credit: Credit,
     pub(crate) ages: Ages,
@@ -241,7 +273,10 @@ impl WriteBehind {
             custodies: Custodies::default(),
             pace: Pace::default(),
             terms: Terms::default(),
+            resends: Resends::default(),
             waiting: VecDeque::new(),
+            initializer: None,
+            fault: None,
             wish: Wish::default(),
             credit: Credit::default(),
             ages: Ages::default(),
@@ -272,6 +307,7 @@ impl WriteBehind {
             self.knocks.due(),
             self.custodies.due(),
             self.appends.due(self.now),
+            self.resends.has_results().then_some(self.now),
         ];
         retries.chain(others.into_iter().flatten()).min()
     }
@@ -280,7 +316,9 @@ impl WriteBehind {
     #[must_use]
     pub(crate) fn status(&self) -> BehindStatus {
         let (appends, bytes) = self.appends.unsent();
-        let (unsent, unsent_bytes) = (self.log.len() + appends, self.log.bytes() + bytes);
+        let (resends, resent_bytes) = self.resends.unsent();
+        let unsent = self.log.len() + appends + resends;
+        let unsent_bytes = self.log.bytes() + bytes + resent_bytes;
         BehindStatus { delegations: self.held.len(), unsent, unsent_bytes, ..self.status }
     }
 
@@ -296,7 +334,10 @@ impl WriteBehind {
         if how == How::Ordered {
             self.renew_terms();
         }
-        Submission { ticket, bytes: call.encoded_len(), call, how, since: now }
+        Submission {
+            initializes: self.initializer == Some(ticket),
+            ..Submission::new(ticket, call, how, now)
+        }
     }
 
     /// The result of a request to the replicas.
@@ -304,10 +345,13 @@ impl WriteBehind {
         &mut self,
         now: Mono,
         request: u64,
-        result: Result<Bytes, Failure>,
+        mut result: Result<Bytes, Failure>,
         known: &dyn AnswerStore,
     ) {
         self.now = now;
+        if result == Err(Failure::Deadline) && self.is_void(request) {
+            result = Err(Failure::SessionLost);
+        }
         let number = request;
         let Some((sent_at, request)) = self.requests.remove(&number) else { return };
         if request.submission().is_some() {
@@ -346,6 +390,7 @@ impl WriteBehind {
             Request::Budget => self.on_budget(sent_at, &result),
             Request::Knock => self.knocks.answered(),
         }
+        self.settle_resends();
         self.settle_appends(known);
         self.send_log();
         self.pass_large();
@@ -372,7 +417,8 @@ impl WriteBehind {
         matches!(
             request,
             Some(Request::Log(_) | Request::Grant | Request::Budget | Request::Custody(_))
-        ) || matches!(request, Some(Request::Pass(it)) if self.appends.is_run(it.ticket))
+        ) || matches!(request, Some(Request::Pass(it))
+            if self.appends.is_run(it.ticket) || self.resends.has_ticket(it.ticket))
     }
 
     /// Whether a file is delegated to this mount.
@@ -435,26 +481,6 @@ impl WriteBehind {
         self.pass_large();
     }
 
-    /// The replicas closed the session: it holds nothing any more. Changes that wait here fail like
-    /// those under way: they may rely on its locks.
-    pub(crate) fn session_lost(&mut self, now: Mono, known: &dyn AnswerStore) {
-        (self.now, self.void_until) = (now, self.last_request);
-        self.fail_changes(|_| true);
-        self.lose_all_appends();
-        self.lose_all(known);
-        self.settle_appends(known);
-        self.terms.is_barred = false;
-    }
-
-    /// Gives up everything that the replicas have not confirmed, before the mount ends.
-    pub(crate) fn abandon(&mut self, now: Mono, known: &dyn AnswerStore) {
-        (self.now, self.settings.delegates, self.appends.is_on) = (now, false, false);
-        self.appends.batching = None;
-        self.lose_all_appends();
-        self.lose_all(known);
-        self.settle_appends(known);
-    }
-
     /// The time of [`Self::poll_timeout`] has come.
     pub(crate) fn on_timeout(&mut self, now: Mono, known: &dyn AnswerStore) {
         self.now = now;
@@ -467,6 +493,7 @@ impl WriteBehind {
         self.send_batches(now);
         self.knock();
         self.end_late_waits();
+        self.settle_resends();
         self.settle_appends(known);
         self.send_log();
     }
@@ -484,7 +511,15 @@ impl WriteBehind {
         if self.appends.is_run(ticket) {
             return self.appends.end(ticket, result);
         }
+        if self.resends.has_ticket(ticket) {
+            return self.resends.end(ticket, result);
+        }
         self.outputs.push_back(FileOutput::Complete { ticket, result });
+    }
+
+    /// Whether a test has injected this fault.
+    fn breaks(&self, fault: FileFault) -> bool {
+        cfg!(feature = "faults") && self.fault == Some(fault)
     }
 
     /// Ends an operation that a loss concerns.

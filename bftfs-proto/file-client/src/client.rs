@@ -8,7 +8,7 @@
 //! operations, which pass by the rules of open files and locks.
 
 mod calls;
-mod faults;
+pub(crate) mod faults;
 mod session;
 mod sources;
 
@@ -49,7 +49,7 @@ impl FileClient {
     #[must_use]
     pub fn breaking(mut self, fault: Option<FileFault>) -> Self {
         self.session.fault = fault;
-        self.behind.custodies.forgets = fault == Some(FileFault::ForgetLocalLocks);
+        self.behind.fault = fault;
         self.behind.appends.are_overtaken = fault == Some(FileFault::OvertakeAppends);
         self.behind.appends.fills_gaps = fault == Some(FileFault::FillGaps);
         self
@@ -242,11 +242,8 @@ impl FileClient {
                     self.behind.wanted(now, top);
                 }
             }
-            ClientEvent::SessionLost => {
-                self.behind.session_lost(now, cache);
-                let void = self.behind.requests().filter(|request| self.behind.is_void(*request));
-                let void: Vec<u64> = void.collect();
-                self.behind.outputs.extend(void.into_iter().map(FileOutput::Withdraw));
+            &ClientEvent::SessionLost { is_settled } => {
+                self.behind.session_lost(now, (is_settled, self.session.may_have_locks()), cache);
             }
             ClientEvent::Late(_) => {}
         }

@@ -462,7 +462,9 @@ impl WriteBehind {
                 _ if !self.appends.are_over(&awaited) => {
                     self.appends.waiting.push_back((awaited, waiting));
                 }
-                Waiting::Operation(submission) => self.again(submission, known),
+                Waiting::Operation(submission) | Waiting::Again(submission, _) => {
+                    self.again(submission, known);
+                }
                 Waiting::Answer { ticket, outcome, .. } => self.complete(ticket, Ok(outcome)),
                 Waiting::Flush { .. } => {
                     self.wait_for_log(waiting);
@@ -479,15 +481,25 @@ impl WriteBehind {
         self.appends.bytes -= queue.batch.as_ref().map_or(0, |batch| batch.parts.bytes);
         self.lost.add_files([ino]);
         self.status.lost += queue.writes();
-        self.outputs.push_back(FileOutput::Lost { name: Bytes::new(), changes: queue.writes() });
+        self.outputs.push_back(FileOutput::Lost {
+            name: Bytes::new(),
+            changes: queue.writes(),
+            cause: None,
+        });
         self.outputs.push_back(FileOutput::Rescue(Box::new(queue.rescue(cause))));
         self.fail_flushes(|flushed| [ino, ROOT, Ino(0)].contains(&flushed));
         self.fail_changes(|changed| changed == ino);
     }
 
-    pub(super) fn lose_all_appends(&mut self) {
+    /// Gives up all queues. With `spares_appends`, not those that go only to the end of their file,
+    /// and so over nothing that others have written meanwhile.
+    pub(super) fn lose_all_appends(&mut self, spares_appends: bool) {
         for ino in self.appends.files() {
-            self.lose_appends(ino, UNCONFIRMED.into());
+            let only_appends =
+                |it: &Queue| it.batch.is_none() && it.runs.iter().all(|it| it.append);
+            if !spares_appends || !self.appends.queues.get(&ino).is_some_and(only_appends) {
+                self.lose_appends(ino, UNCONFIRMED.into());
+            }
         }
     }
 }

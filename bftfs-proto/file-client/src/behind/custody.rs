@@ -17,10 +17,13 @@ use bftfs_proto::client::{Failure, How};
 use bftfs_proto::types::Mono;
 use bytes::Bytes;
 
+use crate::client::faults::FileFault;
+
 use super::answers::outcome_of;
 use super::held::SESSION;
-use super::locks::{locked_file, takes_lock};
+use super::locks::{locked_file, releases_lock, takes_lock};
 use super::new_names::NewNames;
+use super::waits::Waiting;
 use super::{Request, Submission, WriteBehind};
 
 /// So many locks and unlocks in a delegation are worth a custody. One of each is not.
@@ -77,8 +80,6 @@ pub(crate) struct Custodies {
     /// By the file that their requests name.
     all: BTreeMap<Ino, Custody>,
     pub(super) new_names: NewNames,
-    /// A test has injected the fault that no lock is handed back.
-    pub(crate) forgets: bool,
 }
 
 impl Custodies {
@@ -98,6 +99,11 @@ impl Custodies {
 
     pub(super) fn give_all_back(&mut self) {
         self.all.values_mut().for_each(|custody| custody.is_returning = true);
+    }
+
+    /// Whether a lock that was released here may have protected a change from this position on.
+    pub(super) fn may_protect(&self, position: u64) -> bool {
+        self.all.values().any(|custody| position < custody.until)
     }
 
     fn locks(&self) -> usize {
@@ -125,7 +131,13 @@ impl WriteBehind {
             }
             if let Some(outcome) = self.try_lock(last, ino, &submission) {
                 self.status.local += 1;
-                return Some(outcome);
+                let Submission { ticket, since, ref call, .. } = submission;
+                let waits = releases_lock(&call.operation) && !self.breaks(FileFault::EarlyUnlock);
+                let Some(prefix) = self.unsent_of(ino).filter(|_| waits) else {
+                    return Some(outcome);
+                };
+                self.wait_for(prefix, Waiting::Answer { ticket, outcome, since });
+                return None;
             }
             self.custodies.give_back(last);
             self.put_custody_off(last);
@@ -191,7 +203,7 @@ impl WriteBehind {
     /// Sends the requests that are due. Each custody has one at a time, and behind a fence, so that
     /// none that has failed is executed after the next.
     pub(super) fn send_custodies(&mut self) {
-        let forgets = cfg!(feature = "faults") && self.custodies.forgets;
+        let forgets = self.breaks(FileFault::ForgetLocalLocks);
         let mut requests = Vec::new();
         for (&ino, custody) in &mut self.custodies.all {
             custody.is_returning |= custody.idle_at().is_some_and(|at| at <= self.now);
@@ -201,7 +213,7 @@ impl WriteBehind {
             }
             let operation = match &custody.taken {
                 None => Operation::TakeCustody { ino },
-                Some(_) if self.log.first() < custody.until => {
+                Some(_) if self.log.first() < custody.until || !self.resends.is_empty() => {
                     self.log.hurry();
                     continue;
                 }

@@ -138,7 +138,7 @@ impl WriteBehind {
             Some(_) => return self.wish.refused(self.now),
         };
         let (_, last) = held.ranges.0[0];
-        self.wish = Wish::default();
+        (self.wish, held.stood_at) = (Wish::default(), time);
         // What is said of an earlier delegation does not concern this one.
         let is_earlier = |request: &Request| match request {
             Request::Proof(of) | Request::Copy(of) | Request::Blocks(of, ..) => *of == last,

@@ -13,7 +13,7 @@ use bftfs_fs::internals::{
 };
 use bftfs_fs::{
     Allocation, Attributes, COPY_BYTES_MAX, Call, Errno, FileSystem, FileType, Ino, Operation,
-    Outcome, READ_BYTES_MAX, ROOT, Rule,
+    Outcome, READ_BYTES_MAX, ROOT, Rule, Time,
 };
 use bftfs_proto::level::Feature;
 use bftfs_proto::service::{Context, Service};
@@ -77,6 +77,9 @@ pub(super) struct Held {
     pub(super) is_returning: bool,
     /// The replicas are asked whether it stands.
     pub(super) is_asking: bool,
+    /// An agreed time at which it stood. No change that the replicas have confirmed is later, and
+    /// any that others make is.
+    pub(super) stood_at: Time,
     /// The position in the log after the last change.
     pub(super) until: u64,
     /// Operations that wait for one of these.
@@ -112,7 +115,7 @@ impl Held {
         let ranges = Ranges(Vec::from([(attributes.ino, last)]));
         let mut held = Self::again(ranges, attributes.ino.0 + 1, name, Rule::default());
         layout::store(&mut held.tree, &layout::inode_key(attributes.ino), &inode);
-        held.is_incomplete = false;
+        (held.is_incomplete, held.stood_at) = (false, attributes.ctime);
         held
     }
 
@@ -132,6 +135,7 @@ impl Held {
             tree,
             is_returning: false,
             is_asking: false,
+            stood_at: Time::default(),
             until: 0,
             waiting: Vec::new(),
             is_incomplete: true,

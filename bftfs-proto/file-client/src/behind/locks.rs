@@ -15,6 +15,14 @@ pub(super) fn takes_lock(operation: &Operation) -> bool {
         if lock.kind != LockKind::Unlock)
 }
 
+/// Whether it gives locks up.
+pub(super) fn releases_lock(operation: &Operation) -> bool {
+    matches!(
+        operation,
+        Operation::SetLock { .. } | Operation::SetLockOf { .. } | Operation::ReleaseLocks { .. }
+    ) && !takes_lock(operation)
+}
+
 /// The file whose locks an operation uses in any way.
 pub(super) fn locked_file(operation: &Operation) -> Option<Ino> {
     let (Operation::SetLock { ino, .. }

@@ -2,13 +2,14 @@
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::String;
 use alloc::vec::Vec;
 
-use bftfs_fs::{Ino, Operation, ROOT, Response, encode_outcome};
+use bftfs_fs::internals::Ranges;
+use bftfs_fs::{Ino, Lane, Operation, ROOT};
 
-use crate::cache::AnswerStore;
-
-use super::log::{Entry, Log};
+use super::held::Held;
+use super::log::Entry;
 use super::output::FileOutput;
 use super::waits::Waiting;
 use super::{Rescue, Submission, WriteBehind};
@@ -17,6 +18,27 @@ use super::{Rescue, Submission, WriteBehind};
 pub(super) fn is_durable(operation: &Operation) -> bool {
     let keeps = matches!(operation, Operation::Release { .. } | Operation::Hold { .. });
     !keeps && !operation.effect().allows_fast_read() && !operation.reads_contents()
+}
+
+/// Lost changes of one delegation.
+pub(super) struct Loss {
+    changes: u64,
+    changed: Vec<Ino>,
+    made: Vec<Ino>,
+    ranges: Ranges,
+    rescue: Box<Rescue>,
+}
+
+impl Loss {
+    pub(super) fn new(held: &Held, entries: &[&Entry]) -> Self {
+        Self {
+            changes: entries.len() as u64,
+            changed: entries.iter().flat_map(|entry| entry.changed.iter().copied()).collect(),
+            made: entries.iter().flat_map(|entry| entry.made.clone().map(Ino)).collect(),
+            ranges: held.ranges.clone(),
+            rescue: Box::new(Rescue::new(held, entries)),
+        }
+    }
 }
 
 /// Files whose last changes were lost.
@@ -36,12 +58,6 @@ pub(super) struct Lost {
 }
 
 impl Lost {
-    fn add(&mut self, entries: &[&Entry]) {
-        self.of_log += 1;
-        self.made.extend(entries.iter().flat_map(|entry| entry.made.clone().map(Ino)));
-        self.add_files(entries.iter().flat_map(|entry| entry.changed.iter().copied()));
-    }
-
     pub(super) fn add_files(&mut self, changed: impl IntoIterator<Item = Ino>) {
         for ino in changed.into_iter().chain([ROOT]).collect::<BTreeSet<_>>() {
             self.untold.insert(ino);
@@ -99,9 +115,9 @@ fn changes(submission: &Submission, concerns: impl Fn(Ino) -> bool) -> bool {
     is_durable(operation) && operation.clone().inos().any(|ino| concerns(*ino))
 }
 
-/// The changes of one delegation, among the first of the log, that a flush promises.
-fn durable_entries(log: &Log, last: Ino, among: usize) -> Vec<&Entry> {
-    log.entries().take(among).filter(|entry| entry.last == last && entry.is_durable).collect()
+/// Those of the entries that a program relies on, in the delegation with this last number.
+fn acknowledged<'a>(entries: impl Iterator<Item = &'a Entry>, last: Ino) -> Vec<&'a Entry> {
+    entries.filter(|entry| entry.last == last && entry.is_acknowledged()).collect()
 }
 
 impl WriteBehind {
@@ -110,8 +126,8 @@ impl WriteBehind {
         self.lost.of_log + self.lost.counts.get(&ino).copied().unwrap_or(0)
     }
 
-    /// Whether this request is a change from a session that the replicas have closed. It should be
-    /// withdrawn: the client would send it in the next one, which has none of the locks.
+    /// Whether this request is a change from a session that has ended with locks. It should be
+    /// withdrawn: the client would send it in the next one, which has none of them.
     #[must_use]
     pub(crate) fn is_void(&self, request: u64) -> bool {
         let submission = || self.requests.get(&request)?.1.submission();
@@ -121,28 +137,42 @@ impl WriteBehind {
     /// What would be lost if the mount ended now, for each delegated directory or appended file.
     pub(crate) fn unconfirmed(&self) -> Vec<Rescue> {
         let rescue = |(last, held): (&Ino, _)| {
-            let own = durable_entries(&self.log, *last, usize::MAX);
+            let own = acknowledged(self.log.entries(), *last);
             (!own.is_empty()).then(|| Rescue::new(held, &own))
         };
-        self.held.iter().filter_map(rescue).chain(self.appends.unconfirmed()).collect()
+        let others = self.appends.unconfirmed().chain(self.resends.unconfirmed());
+        self.held.iter().filter_map(rescue).chain(others).collect()
     }
 
-    /// The first `among` changes in the log are lost, or may be. Changes that wait in a delegation
-    /// with such a loss fail: they were made for files as they are no longer.
-    pub(super) fn note_losses(&mut self, among: usize) {
+    /// The first changes of a lane were in a log whose answer is lost. They may have been refused.
+    pub(super) fn doubt_first(&mut self, lane: Lane, count: usize) {
+        let losses = self.losses_among(self.log.lane(lane).entries().take(count));
+        self.note_losses(losses);
+    }
+
+    /// What is lost with these entries, in each delegation.
+    pub(super) fn losses_among<'a>(
+        &self,
+        entries: impl Iterator<Item = &'a Entry> + Clone,
+    ) -> Vec<Loss> {
+        let loss = |(last, held): (&Ino, &Held)| {
+            let own = entries.clone().filter(|entry| entry.last == *last && entry.is_durable);
+            let own: Vec<&Entry> = own.collect();
+            (!own.is_empty()).then(|| Loss::new(held, &own))
+        };
+        self.held.iter().filter_map(loss).collect()
+    }
+
+    /// Changes of any kind are lost, or may be. Changes that wait in a delegation with such a loss
+    /// fail: they were made for files as they are no longer.
+    pub(super) fn note_losses(&mut self, losses: Vec<Loss>) {
         self.ages.forget();
         let mut ranges = Vec::new();
-        for (last, held) in &self.held {
-            let own = durable_entries(&self.log, *last, among);
-            if own.is_empty() {
-                continue;
-            }
-            self.lost.add(&own);
-            ranges.extend_from_slice(&held.ranges.0);
-            let changes = own.len() as u64;
-            self.status.lost += changes;
-            self.outputs.push_back(FileOutput::Lost { name: held.name().clone(), changes });
-            self.outputs.push_back(FileOutput::Rescue(Box::new(Rescue::new(held, &own))));
+        for loss in losses {
+            self.lost.of_log += 1;
+            self.lost.made.extend(&loss.made);
+            ranges.extend_from_slice(&loss.ranges.0);
+            self.report(loss, None);
         }
         if !ranges.is_empty() {
             self.fail_waits();
@@ -150,20 +180,39 @@ impl WriteBehind {
         }
     }
 
+    /// Writes and attributes of one file are lost. No other file depends on them, but a change that
+    /// waits could publish this one incomplete.
+    pub(super) fn note_loss_of(&mut self, ino: Ino, loss: Loss, cause: String) {
+        self.report(loss, Some(cause));
+        self.fail_flushes(|flushed| [ino, ROOT, Ino(0)].contains(&flushed));
+        self.fail_changes(|changed| changed == ino);
+    }
+
+    fn report(&mut self, Loss { changes, changed, rescue, .. }: Loss, cause: Option<String>) {
+        self.lost.add_files(changed);
+        self.status.lost += changes;
+        let name = rescue.directory().0.clone();
+        self.outputs
+            .extend([FileOutput::Lost { name, changes, cause }, FileOutput::Rescue(rescue)]);
+    }
+
     /// Ends the changes that were neither executed nor sent, if they concern one of these files.
     pub(super) fn fail_changes(&mut self, concerns: impl Fn(Ino) -> bool) {
         let mut failed = Vec::new();
-        let mut stays = |submission: &Submission| {
-            let fails = changes(submission, &concerns);
+        let mut stays = |submission: &Submission, named: &[Ino]| {
+            let publishes = matches!(submission.call.operation, Operation::Rename { .. })
+                && named.iter().any(|ino| concerns(*ino));
+            let fails = publishes || changes(submission, &concerns);
             failed.extend(fails.then_some(submission.ticket));
             !fails
         };
-        self.blocked.retain(&mut stays);
-        self.large.retain(&mut stays);
-        self.held.values_mut().for_each(|held| held.waiting.retain(&mut stays));
-        self.retries.retain(|(_, retry)| stays(retry));
+        self.blocked.retain(|it| stays(it, &[]));
+        self.large.retain(|it| stays(it, &[]));
+        self.held.values_mut().for_each(|held| held.waiting.retain(|it| stays(it, &[])));
+        self.retries.retain(|(_, retry)| stays(retry, &[]));
         let mut waits_on = |waiting: &Waiting| match waiting {
-            Waiting::Operation(submission) => stays(submission),
+            Waiting::Operation(submission) => stays(submission, &[]),
+            Waiting::Again(submission, named) => stays(submission, named),
             Waiting::Flush { .. } | Waiting::Answer { .. } => true,
         };
         self.waiting.retain(|(_, waiting)| waits_on(waiting));
@@ -193,33 +242,10 @@ impl WriteBehind {
         for (position, waiting) in core::mem::take(&mut self.waiting) {
             match waiting {
                 Waiting::Answer { ticket, .. } => self.fail(ticket),
-                Waiting::Operation(_) | Waiting::Flush { .. } => {
+                Waiting::Operation(_) | Waiting::Again(..) | Waiting::Flush { .. } => {
                     self.waiting.push_back((position, waiting));
                 }
             }
         }
-    }
-
-    /// The session has no delegations any more, and what is in the log is lost.
-    pub(super) fn lose_all(&mut self, known: &dyn AnswerStore) {
-        self.note_losses(usize::MAX);
-        // The replicas may still keep these orphans. Only the mount knows which are open again, so
-        // it is told, and releases the others.
-        for entry in self.log.entries() {
-            if let Operation::Release { inos } = &entry.call.operation {
-                let kept = Ok(Response::Held { inos: inos.clone() });
-                self.outputs.push_back(FileOutput::Late(encode_outcome(&kept)));
-            }
-        }
-        self.log.clear();
-        self.custodies.give_all_back();
-        self.send_custodies();
-        self.strays = Some(BTreeSet::new());
-        let held = core::mem::take(&mut self.held);
-        let blocked = core::mem::take(&mut self.blocked);
-        for submission in blocked.into_iter().chain(held.into_values().flat_map(|it| it.waiting)) {
-            self.again(submission, known);
-        }
-        self.settle();
     }
 }

@@ -1,6 +1,7 @@
 //! What a driver has to do.
 
 use alloc::boxed::Box;
+use alloc::string::String;
 
 use bftfs_fs::Outcome;
 use bftfs_proto::client::{Failure, How};
@@ -40,6 +41,8 @@ pub enum FileOutput {
         name: Bytes,
         /// How many.
         changes: u64,
+        /// Why, if they are the writes and attributes of one file that could not be sent again.
+        cause: Option<String>,
     },
     /// What the [`Self::Lost`] before it concerns, to be saved for the user.
     Rescue(Box<Rescue>),

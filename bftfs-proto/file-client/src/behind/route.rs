@@ -5,20 +5,19 @@ mod tests;
 
 use alloc::vec::Vec;
 
-use bftfs_fs::internals::{charge, encode_call, holds, needed};
-use bftfs_fs::{Call, Errno, Ino, Operation, Outcome, ROOT, Response, access, decode_outcome};
+use bftfs_fs::internals::{encode_call, holds};
+use bftfs_fs::{
+    Call, Credentials, Errno, Ino, Operation, Outcome, ROOT, Response, access, decode_outcome,
+};
 use bftfs_proto::client::How;
 use bytes::Bytes;
 
 use crate::cache::AnswerStore;
 
 use super::absent::ALL;
-use super::cold::Way;
 use super::credit::FILE_BYTES_MAX;
-use super::held::{Executed, Missing};
+use super::held::Missing;
 use super::locks::{is_of_locks, locked_file, with_class};
-use super::log::{CALL_BYTES_MAX, Entry, size_in_log};
-use super::lost::is_durable;
 use super::waits::Waiting;
 use super::{Request, Submission, WriteBehind};
 
@@ -56,6 +55,9 @@ impl WriteBehind {
 
     /// Takes an operation if it concerns a delegation, or must wait for the log.
     pub(crate) fn route(&mut self, mut submission: Submission, known: &dyn AnswerStore) -> Route {
+        if !self.resends.is_empty() {
+            return self.route_beside_resends(submission);
+        }
         if !self.settings.delegates && self.held.is_empty() && self.lost.is_seen() {
             return Route::Replicas(submission);
         }
@@ -171,75 +173,6 @@ impl WriteBehind {
         Some(outcome)
     }
 
-    /// Executes a change and logs it, once there is room for it. One that is too large for the link
-    /// is answered when the replicas have it.
-    fn change(&mut self, last: Ino, submission: Submission, mut call: Call) -> Option<Outcome> {
-        let way = self.ages.way(self.now, self.held.get(&last)?, &call.operation);
-        let Some(Way { widened, written }) = way else {
-            return self.leave_to_replicas(last, submission);
-        };
-        let widened =
-            widened.map(|operation| Call { credentials: call.credentials.clone(), operation });
-        let bytes = widened.as_ref().map_or(submission.bytes, Call::encoded_len);
-        // The replicas would refuse it in the log, and all changes after it.
-        if bytes > CALL_BYTES_MAX || !call.operation.may_be_logged() {
-            return self.leave_to_replicas(last, submission);
-        }
-        let unsent = self.log.bytes() + size_in_log(bytes);
-        let is_carried = self.pace.carries(self.now, unsent);
-        let is_full = self.log.rewrites_much() || !is_carried && !self.log.is_empty();
-        if is_full || !self.blocked.is_empty() {
-            return self.block(submission);
-        }
-        let (charge, left) = (charge(&call.operation, bytes), self.budget_left());
-        let (mut changed, is_durable) = (changed(&mut call.operation), is_durable(&call.operation));
-        let (time, held) = (self.terms.clock.time(self.now), self.held.get_mut(&last)?);
-        let Executed { outcome, charge, steps, made } = if needed(&call.operation, charge) <= left {
-            held.change(last, call, time, (charge, left), self.log.end() + 1)
-        } else {
-            Executed::failed(Errno::ENOSPC)
-        };
-        match &outcome {
-            Err(Errno::ENOSPC) if !self.log.is_empty() => return self.block(submission),
-            Err(Errno::ENOSPC | Errno::EBUSY) => return self.leave_to_replicas(last, submission),
-            Ok(Response::Attributes(made) | Response::Unnamed(made)) => changed.push(made.ino),
-            Ok(_) | Err(_) => {}
-        }
-        self.status.local += 1;
-        if outcome.is_err() {
-            return Some(outcome);
-        }
-        let Submission { ticket, call, since, .. } = submission;
-        let rewritten = self.log.rewrites.count(&call.operation, &outcome);
-        self.ages.note(self.now, written);
-        let entry = Entry {
-            last,
-            time,
-            call,
-            widened,
-            bytes,
-            charge,
-            steps,
-            rewritten,
-            changed,
-            made,
-            is_durable,
-        };
-        self.custodies.new_names.note(&entry, &self.log);
-        held.until = self.log.push(entry, self.now);
-        held.changes += 1;
-        self.terms.clock.used(time);
-        self.credit.changed();
-        self.credit.used(bytes as u64);
-        self.make_room();
-        // A run of appends is acknowledged already.
-        if is_carried || self.appends.is_run(ticket) {
-            return Some(outcome);
-        }
-        self.wait_for_log(Waiting::Answer { ticket, outcome, since });
-        None
-    }
-
     /// Has a change wait for room in the log, or a lock for the log. Later changes wait too.
     pub(super) fn block(&mut self, submission: Submission) -> Option<Outcome> {
         self.log.hurry();
@@ -267,7 +200,11 @@ impl WriteBehind {
         if changed.is_none() && *operation != Operation::Statfs {
             return Route::Replicas(submission);
         }
-        self.pass_after_log(submission);
+        if self.settings.write_behind || changed.is_none() || is_of_locks(operation) {
+            self.pass_after_log(submission);
+        } else {
+            self.pass(submission);
+        }
         // The replicas order this change before they delegate its file.
         changed.filter(|ino| *ino != ROOT).into_iter().for_each(|ino| self.wish(ino));
         Route::Taken(None)
@@ -332,16 +269,17 @@ impl WriteBehind {
             Some(operation) => encode_call(credentials, &operation),
             None => submission.call.encode_shared(),
         };
+        let encoded = match submission.unchanged_since {
+            Some(since) => encode_call(
+                &Credentials::default(),
+                &Operation::IfUnchanged { since, data: encoded },
+            ),
+            None => encoded,
+        };
         self.send(Request::Pass(submission), encoded, how);
     }
 }
 
 fn is_done(answer: &Bytes) -> bool {
     decode_outcome(answer) == Ok(Ok(Response::Done))
-}
-
-/// The files and directories that an operation names and changes.
-fn changed(operation: &mut Operation) -> Vec<Ino> {
-    let source = usize::from(matches!(operation, Operation::Copy { .. }));
-    operation.inos().skip(source).map(|ino| *ino).collect()
 }

@@ -3,22 +3,32 @@
 use alloc::vec::Vec;
 
 use bftfs_fs::internals::DELEGATIONS_MAX;
-use bftfs_fs::{Ino, Response};
+use bftfs_fs::{Errno, Ino, Lane, Response, Time};
 use bftfs_proto::client::{Failure, How};
 use bytes::Bytes;
 
 use crate::cache::AnswerStore;
 
 use super::answers::outcome_of;
+use super::ending::Ending;
 use super::held::Held;
-use super::log::Sent;
+use super::log::{LANES, Sent};
 use super::{Request, WriteBehind, home_of};
+
+/// The answer to a log in either form.
+#[derive(Clone, Copy)]
+struct Replayed {
+    executed: u64,
+    refused: u32,
+    is_short: bool,
+    time: Option<Time>,
+}
 
 impl WriteBehind {
     /// Sends the parts of the log that are due, and returns delegations and custodies.
     pub(crate) fn send_log(&mut self) {
         self.send_custodies();
-        while self.is_log_ready() {
+        while let Some(lane) = LANES.into_iter().find(|lane| self.is_log_ready(*lane)) {
             let (held, strays) = (&self.held, self.strays.iter().flatten().copied());
             let returned = |position| {
                 let done = held.values().filter(|held| held.is_returning && held.until <= position);
@@ -27,16 +37,19 @@ impl WriteBehind {
             // Programs may know numbers of files in a stray that the replicas never saw.
             let has_losses = |top| home_of(held, top).is_none() && self.terms.has_budget();
             let number = |top: Ino| Ino(top.0 + u64::from(has_losses(top)));
-            let (sent, operation) = self.log.send(returned, number);
+            let (sent, operation) = self.log.send((lane, &self.settings), returned, number);
             self.send(Request::Log(sent), operation, How::Ordered);
         }
     }
 
-    fn is_log_ready(&self) -> bool {
-        let is_due = self.log.due(&self.settings).is_some_and(|due| due <= self.now)
+    fn is_log_ready(&self, lane: Lane) -> bool {
+        if lane == Lane::Express && self.log.lane(lane).bytes == 0 {
+            return false;
+        }
+        let is_due = self.log.lane(lane).due(&self.settings).is_some_and(|due| due <= self.now)
             || self.held.values().any(|held| held.is_returning)
             || self.strays.as_ref().is_some_and(|strays| !strays.is_empty());
-        self.log.is_ready(self.pace.window(self.now), is_due)
+        self.log.is_ready(lane, self.pace.window(self.now), is_due)
     }
 
     pub(super) fn on_log(
@@ -45,9 +58,13 @@ impl WriteBehind {
         result: Result<Bytes, Failure>,
         known: &dyn AnswerStore,
     ) {
-        self.log.add_answer(sent, result);
-        while let Some((sent, result)) = self.log.next_answer() {
+        let lane = sent.lane;
+        self.log.lane_mut(lane).add_answer(sent, result);
+        while let Some((sent, result)) = self.log.lane_mut(lane).next_answer() {
             self.on_oldest_log(&sent, &result, known);
+            if self.log.is_broken() && self.log.is_final() {
+                self.end_delegations(Ending::Refused, known);
+            }
         }
     }
 
@@ -60,31 +77,51 @@ impl WriteBehind {
         // A mount that leaves does not insist on returns: the end of its session brings them.
         let insists = self.settings.delegates || !self.log.is_empty();
         if insists && matches!(result, Err(Failure::Deadline | Failure::ResultLost)) {
-            return self.log.unanswered(sent);
+            return self.log.lane_mut(sent.lane).unanswered(sent);
         }
-        let Some(Ok(Response::Replayed { executed, refused, is_short })) = outcome_of(result)
-        else {
+        if let Err(failure) = *result {
             // The client sends it again when its access is restored.
-            self.terms.is_barred |= *result == Err(Failure::Refused) && !self.log.is_empty();
-            return self.lose_all(known);
+            self.terms.is_barred |= failure == Failure::Refused && !self.log.is_empty();
+            return self.end_delegations(Ending::Unknown(failure), known);
+        }
+        let replayed = match outcome_of(result) {
+            Some(Ok(Response::Replayed { executed, refused, is_short })) => {
+                Replayed { executed, refused, is_short, time: None }
+            }
+            Some(Ok(Response::LaneReplayed { executed, refused, is_short, time })) => {
+                self.log.has_lanes = Some(true);
+                Replayed { executed, refused, is_short, time: Some(time) }
+            }
+            Some(Err(Errno::EOPNOTSUPP)) if sent.names_lane && sent.lane == Lane::Main => {
+                self.log.has_lanes.get_or_insert(false);
+                return self.log.lane_mut(sent.lane).end_turn(true);
+            }
+            Some(Err(Errno::ESTALE)) => return self.on_refused(sent.lane),
+            _ => return self.end_delegations(Ending::Unknown(Failure::ResultLost), known),
         };
+        self.on_replayed(sent, replayed, known);
+    }
+
+    fn on_replayed(&mut self, sent: &Sent, replayed: Replayed, known: &dyn AnswerStore) {
+        let Replayed { executed, refused, is_short, time } = replayed;
         // The replicas accept nothing after the first change that they refuse.
         let accepted = match refused {
             0 => executed,
             _ => executed.min(sent.end).saturating_sub(refused.into()),
         };
-        let doubtful = self.log.unheard(accepted);
+        let doubtful = self.log.lane(sent.lane).unheard(accepted);
         if doubtful > 0 {
-            self.note_losses(doubtful);
+            self.doubt_first(sent.lane, doubtful);
         }
-        let before = self.log.first();
-        self.log.confirm(sent, accepted, self.now);
-        if self.log.first() > before {
+        for entry in self.log.confirm(sent, accepted, self.now) {
             self.pace.moved = self.now;
+            if let Some((held, time)) = self.held.get_mut(&entry.last).zip(time) {
+                held.stood_at = held.stood_at.max(time);
+            }
         }
         self.settle();
         if refused > 0 {
-            return self.lose_all(known);
+            return self.on_refused(sent.lane);
         }
         if is_short {
             self.terms.short_at = Some(self.now);
@@ -100,6 +137,13 @@ impl WriteBehind {
         self.drop_blocks();
         let blocked = core::mem::take(&mut self.blocked);
         blocked.into_iter().for_each(|submission| self.again(submission, known));
+    }
+
+    /// The session has no delegations any more. What the other lane has under way may have been
+    /// executed before, so nothing is given up without its answers.
+    fn on_refused(&mut self, lane: Lane) {
+        self.log.lane_mut(lane).is_broken = true;
+        self.give_all_back();
     }
 
     fn on_returned(&mut self, top: Ino, known: &dyn AnswerStore) {

@@ -73,7 +73,7 @@ impl WriteBehind {
     /// Whether to keep a delegation. Logs that were given up must be refused before: a new
     /// delegation would accept them, or end with them.
     pub(super) fn may_hold(&self) -> bool {
-        let is_clear = !self.terms.is_barred && !self.log.has_stale();
+        let is_clear = !self.terms.is_barred && !self.log.has_stale() && self.resends.is_empty();
         self.settings.delegates && self.terms.has_budget() && is_clear
     }
 
@@ -102,6 +102,8 @@ impl WriteBehind {
         self.terms.is_asking = false;
         if let Some(Ok(Response::Budget { bytes, changes, time })) = outcome_of(result) {
             self.terms.budget = Some((bytes, changes));
+            // The level may have risen.
+            self.log.has_lanes.take_if(|has_lanes| !*has_lanes);
             self.learn_time(time, sent_at);
         }
     }

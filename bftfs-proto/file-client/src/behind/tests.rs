@@ -20,6 +20,7 @@ use bytes::Bytes;
 use fastrand::Rng;
 
 use super::BehindSettings;
+use super::log::LANES;
 use crate::{AnswerStore, FileClient, FileOutput};
 
 const HOLDER: SessionId = SessionId(1);
@@ -67,7 +68,13 @@ impl World {
         service.begin_at_level(&mut tree, LEVEL);
         let (commit_nanos, patience_nanos) = (1000 * MILLI, u64::MAX);
         let bytes_max = rng.u64(100_000..1_000_000);
-        let settings = BehindSettings { delegates: true, commit_nanos, patience_nanos, bytes_max };
+        let settings = BehindSettings {
+            write_behind: seed.is_multiple_of(2),
+            delegates: true,
+            commit_nanos,
+            patience_nanos,
+            bytes_max,
+        };
         Self {
             rng,
             service,
@@ -128,6 +135,7 @@ impl World {
         let situations = [
             (behind.held.len() > 1, "several delegations"),
             (!behind.blocked.is_empty(), "a full log"),
+            (LANES.iter().all(|lane| behind.log.lane(*lane).bytes > 0), "both lanes"),
             (behind.budget_left() < UNSENT_BYTES_MAX / 8 && !behind.log.is_empty(), "no budget"),
         ];
         self.seen.extend(situations.iter().filter(|(is, _)| *is).map(|(_, name)| name));
@@ -261,11 +269,16 @@ impl World {
         let at = if self.rng.u8(..4) == 0 { self.rng.usize(..self.requests.len()) } else { 0 };
         let (request, call, how) = self.requests.remove(at);
         let result = self.replicas(HOLDER, &call, how);
-        if let Ok(Ok(Response::Replayed { refused, is_short, executed })) = decode_outcome(&result)
+        if let Ok(Ok(
+            Response::Replayed { refused, is_short, executed }
+            | Response::LaneReplayed { refused, is_short, executed, .. },
+        )) = decode_outcome(&result)
         {
             assert_eq!(refused, 0, "an acknowledged call is refused");
             self.seen.extend(is_short.then_some("hardly any room"));
-            if let Operation::Log { first, entries, .. } = Call::decode(&call).unwrap().operation {
+            if let Operation::Log { first, entries, .. }
+            | Operation::LaneLog { first, entries, .. } = Call::decode(&call).unwrap().operation
+            {
                 self.seen.extend((executed < first + entries.len() as u64).then_some("a gap"));
             }
         }
@@ -371,12 +384,15 @@ impl World {
 #[test]
 fn no_acknowledged_call_is_ever_refused() {
     let mut seen = BTreeSet::new();
-    for seed in 0..300 {
+    for seed in 0..600 {
         std::println!("seed {seed}");
         let mut world = World::new(seed);
         world.run();
         seen.append(&mut world.seen);
     }
     let all = ["ENOLCK", "ENOSPC", "a full log", "a gap", "files compared", "hardly any room"];
-    assert_eq!(seen, all.into_iter().chain(["no budget", "several delegations"]).collect());
+    assert_eq!(
+        seen,
+        all.into_iter().chain(["both lanes", "no budget", "several delegations"]).collect()
+    );
 }

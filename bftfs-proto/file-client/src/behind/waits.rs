@@ -11,6 +11,9 @@ use bftfs_fs::{Ino, Outcome, Response, WANTED_NANOS_MAX, encode_outcome};
 use bftfs_proto::client::Failure;
 use bftfs_proto::types::Mono;
 
+use crate::cache::NoCache;
+
+use super::log::Prefix;
 use super::output::FileOutput;
 use super::{Submission, WriteBehind};
 
@@ -22,6 +25,8 @@ const SILENT_PART: u64 = 4;
 pub(super) enum Waiting {
     /// It is sent on then.
     Operation(Submission),
+    /// It is routed then, unless writes to one of these files were lost.
+    Again(Submission, Vec<Ino>),
     Flush {
         ticket: u64,
         ino: Ino,
@@ -37,9 +42,10 @@ pub(super) enum Waiting {
 
 impl Waiting {
     /// Its ticket, and when it was submitted.
-    fn caller(&self) -> (u64, Mono) {
+    pub(super) fn caller(&self) -> (u64, Mono) {
         match *self {
             Self::Operation(Submission { ticket, since, .. })
+            | Self::Again(Submission { ticket, since, .. }, _)
             | Self::Flush { ticket, since, .. }
             | Self::Answer { ticket, since, .. } => (ticket, since),
         }
@@ -65,19 +71,47 @@ impl WriteBehind {
     }
 
     pub(super) fn wait_for_log(&mut self, waiting: Waiting) {
+        self.wait_for(Prefix(None, self.log.end()), waiting);
+    }
+
+    pub(super) fn wait_for(&mut self, prefix: Prefix, waiting: Waiting) {
         self.log.hurry();
-        self.waiting.push_back((self.log.end(), waiting));
+        self.waiting.push_back((prefix, waiting));
+    }
+
+    /// The part of the log to wait for, if the replicas lack changes of this file that a close or
+    /// an unlock promises.
+    pub(super) fn unsent_of(&self, ino: Ino) -> Option<Prefix> {
+        self.log.prefix_of(ino).or_else(|| self.resends.has(ino).then_some(Prefix(None, 0)))
+    }
+
+    /// Whether [`Self::wait_for_file`] would wait.
+    pub(crate) fn has_unsent(&self, ino: Ino) -> bool {
+        self.unsent_of(ino).is_some()
+    }
+
+    /// Completes `ticket` once the present changes of a delegated file are confirmed or lost.
+    pub(crate) fn wait_for_file(&mut self, now: Mono, ticket: u64, ino: Ino) {
+        self.now = now;
+        let outcome = Ok(Response::Done);
+        match self.unsent_of(ino) {
+            Some(prefix) => self.wait_for(prefix, Waiting::Answer { ticket, outcome, since: now }),
+            None => self.complete(ticket, Ok(outcome)),
+        }
+        self.send_log();
     }
 
     /// Completes what waited for the part of the log that was executed.
     pub(super) fn settle(&mut self) {
-        while let Some((_, waiting)) =
-            self.waiting.pop_front_if(|(position, _)| *position <= self.log.first())
-        {
+        for (prefix, waiting) in core::mem::take(&mut self.waiting) {
             match waiting {
+                _ if !self.log.is_past(prefix) || !self.resends.is_empty() => {
+                    self.waiting.push_back((prefix, waiting));
+                }
                 Waiting::Flush { ticket, .. } => self.complete(ticket, Ok(Ok(Response::Done))),
                 Waiting::Answer { ticket, outcome, .. } => self.complete(ticket, Ok(outcome)),
                 Waiting::Operation(submission) => self.pass(submission),
+                Waiting::Again(submission, _) => self.again(submission, &NoCache),
             }
         }
     }

@@ -142,8 +142,10 @@ pub enum FileCall {
         /// within a second: with EAGAIN, unless it has the lock.
         wait: bool,
     },
-    /// close(2) of one descriptor: releases the locks of an owner, and answers with `Done`. EIO if
-    /// the handle writes, and has a write-back error to report.
+    /// close(2) of one descriptor: releases the locks of an owner, and answers with `Done` once a
+    /// quorum has the writes to the file, unless it is delegated and all changes are
+    /// [written behind](crate::BehindSettings::write_behind). EIO if the handle writes, and has a
+    /// write-back error to report.
     Flush {
         /// The handle, which stays open.
         open: OpenId,
@@ -162,6 +164,15 @@ pub enum FileCall {
     /// size and the link count may be old, so that changes of its entries cost no request. All else
     /// is as with [`Self::Plain`].
     Resolve(Call),
+    /// A program gives attributes to the file that it has created. Until the first
+    /// [`Self::Flush`] of that handle, the call may return before a quorum has it, as a write may.
+    /// Otherwise it is like [`Self::Plain`].
+    Initialize {
+        /// The handle that the create has opened.
+        open: OpenId,
+        /// `Setattr` without a size, `Setxattr` or `Removexattr` of that file.
+        call: Call,
+    },
 }
 
 /// What a driver should know or do.

@@ -61,7 +61,6 @@ faults! {
     /// A request for a lock that the replicas have queued counts as granted.
     GrantQueued = "grant-queued";
     /// The locks that the client has granted itself are not handed back to the replicas.
-    #[cfg_attr(not(feature = "faults"), expect(dead_code, reason = "only `breaking` names it"))]
     ForgetLocalLocks = "forget-local-locks";
     /// Files stay usable when their locks end with the session.
     KeepLostLocks = "keep-lost-locks";
@@ -84,9 +83,21 @@ faults! {
     /// Operations do not wait for the appends that were acknowledged.
     #[cfg_attr(not(feature = "faults"), expect(dead_code, reason = "only `breaking` names it"))]
     OvertakeAppends = "overtake-appends";
-    /// Nor does a close.
+    /// A close waits for no writes.
     EarlyClose = "early-close";
     /// Zeros are sent for the gaps between the writes to a new file.
     #[cfg_attr(not(feature = "faults"), expect(dead_code, reason = "only `breaking` names it"))]
     FillGaps = "fill-gaps";
+    /// A call that makes, removes or moves a name in a delegation returns before it is sent.
+    EarlyNames = "early-names";
+    /// So do other changes, such as a chmod or a truncation.
+    EarlyAttributes = "early-attributes";
+    /// An unlock that the client grants itself waits for no writes.
+    EarlyUnlock = "early-unlock";
+    /// Unsent writes vanish with their delegation.
+    DropUnsent = "drop-unsent";
+    /// They are sent again without a condition.
+    ResendUnchecked = "resend-unchecked";
+    /// They are sent again although the replicas may have them.
+    ResendUnsettled = "resend-unsettled";
 }

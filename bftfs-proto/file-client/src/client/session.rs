@@ -93,7 +93,7 @@ enum Pending {
     Flush(OpenId),
     /// So does the last close of a file, with whether that was just looked up.
     Close(Ino, bool),
-    /// The close of a new file that was delegated meanwhile waits for the log.
+    /// The close of a descriptor waits for the log.
     Logged(OpenId),
     /// Whether this new file is retained, or those of this directory.
     Retention(Ino),
@@ -188,6 +188,11 @@ impl Session {
     pub(super) fn has_lost_locks(&self, open: OpenId) -> bool {
         let handle = self.files.handles.get(&open);
         handle.is_some_and(|handle| self.locks.losses(handle.ino) > handle.lost_locks)
+    }
+
+    /// Whether a program may rely on a lock. A driver that starts no calls keeps its own.
+    pub(super) fn may_have_locks(&self) -> bool {
+        !self.is_used || self.locks.are_granted()
     }
 
     pub(super) fn disable_async_append(&mut self, open: OpenId) {
@@ -338,7 +343,7 @@ impl<'a> Step<'a> {
                 Some(round) => self.gather(round),
                 None => self.notified(about),
             },
-            ClientEvent::SessionLost => {
+            ClientEvent::SessionLost { .. } => {
                 self.lose_locks();
                 self.restart_renewal();
             }

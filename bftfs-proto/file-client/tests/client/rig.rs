@@ -99,6 +99,23 @@ impl Rig {
         Self::with(true, true)
     }
 
+    /// Three default mounts, on a file system of this level.
+    pub(crate) fn delegating(level: u32) -> Self {
+        let mut rig = Self::writing_behind();
+        rig.host = rig.host.at_level(level);
+        for mount in &mut rig.mounts {
+            let settings = BehindSettings {
+                delegates: true,
+                write_behind: false,
+                commit_nanos: SECOND,
+                patience_nanos: u64::MAX,
+                bytes_max: 1 << 24,
+            };
+            *mount.host.files_mut() = FileClient::new(settings);
+        }
+        rig
+    }
+
     pub(crate) fn with(caches: bool, delegates: bool) -> Self {
         let plain = FileSystem::new(1 << 40, 1 << 20);
         let service = FileSystem { founders: 4, administrators: vec![ADMIN], ..plain };
@@ -120,7 +137,13 @@ impl Rig {
 
     fn of(host: Host, count: u64, (delegates, bytes_max): (bool, u64), policy: ReadPolicy) -> Self {
         let (commit_nanos, patience_nanos) = (SECOND, 30 * SECOND);
-        let settings = BehindSettings { delegates, commit_nanos, patience_nanos, bytes_max };
+        let settings = BehindSettings {
+            write_behind: true,
+            delegates,
+            commit_nanos,
+            patience_nanos,
+            bytes_max,
+        };
         let mount = |session| Mount {
             policy,
             notices: Vec::new(),

@@ -59,7 +59,13 @@ impl Holder {
         service.genesis(&mut tree);
         service.begin_at_level(&mut tree, LEVEL);
         let (commit_nanos, patience_nanos, bytes_max) = (1 << 30, 1 << 40, 1 << 20);
-        let settings = BehindSettings { delegates: true, commit_nanos, patience_nanos, bytes_max };
+        let settings = BehindSettings {
+            write_behind: true,
+            delegates: true,
+            commit_nanos,
+            patience_nanos,
+            bytes_max,
+        };
         let mount = FileClient::new(settings);
         let mut holder = Self { service, tree, mount, time: 1, top: ROOT, file: ROOT };
         let name = Bytes::from_static(b"name");

@@ -193,6 +193,7 @@ impl Step<'_> {
         }
         let (FileCall::Plain(call)
         | FileCall::Resolve(call)
+        | FileCall::Initialize { call, .. }
         | FileCall::Remove { call, .. }
         | FileCall::Open { call, .. }) = call
         else {
@@ -254,12 +255,12 @@ impl Step<'_> {
         self.advance(job);
     }
 
-    /// The file whose appends the close of a descriptor has to wait for.
+    /// The file whose writes the close of a descriptor has to wait for.
     pub(super) fn appended_through(&self, open: OpenId) -> Option<Ino> {
         let handle = self.session.files.handles.get(&open)?;
-        let waits = handle.writes && !self.session.breaks(FileFault::EarlyClose);
-        let has_some = self.behind.appends.has(handle.ino) || self.was_taken_in(handle.ino);
-        (waits && has_some).then_some(handle.ino)
+        let has_appends = self.behind.appends.has(handle.ino) || self.was_taken_in(handle.ino);
+        let waits = handle.writes && has_appends || self.behind.has_unsent(handle.ino);
+        (waits && !self.session.breaks(FileFault::EarlyClose)).then_some(handle.ino)
     }
 
     /// Whether a new file has been delegated since. Its batches may then be only in the log.
@@ -278,10 +279,12 @@ impl Step<'_> {
     pub(super) fn flushed(&mut self, ticket: u64, open: OpenId, answer: Answer) {
         if let Some(ino) = self.session.files.handles.get(&open).map(|handle| handle.ino)
             && answer == DONE
-            && self.was_taken_in(ino)
         {
             self.session.pending.insert(ticket, Pending::Logged(open));
-            return self.behind.flush(self.session.now, ticket, ino);
+            if self.was_taken_in(ino) {
+                return self.behind.flush(self.session.now, ticket, ino);
+            }
+            return self.behind.wait_for_file(self.session.now, ticket, ino);
         }
         self.closed(ticket, open, answer);
     }

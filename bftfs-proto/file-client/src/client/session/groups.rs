@@ -130,6 +130,8 @@ fn needs(Call { credentials, operation }: &Call) -> Vec<Need> {
         | Operation::ReportDisk { .. }
         | Operation::ReportLevel { .. }
         | Operation::Log { .. }
+        | Operation::LaneLog { .. }
+        | Operation::IfUnchanged { .. }
         | Operation::Holds { .. }
         | Operation::Reclaim { .. }
         | Operation::Delegate { .. }

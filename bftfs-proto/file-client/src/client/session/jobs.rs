@@ -47,6 +47,8 @@ pub(super) struct Job {
 #[derive(Debug)]
 pub(super) enum Kind {
     Plain,
+    /// It sets attributes of the file that this handle may have created.
+    Initialize(OpenId),
     /// A lookup for which the rights of a directory are enough.
     Resolve,
     /// It has asked for them instead.
@@ -182,6 +184,10 @@ impl Step<'_> {
                 job.kind = Kind::Resolve;
                 self.start_plain(job, call);
             }
+            FileCall::Initialize { open, call } => {
+                job.kind = Kind::Initialize(open);
+                self.start_plain(job, call);
+            }
             FileCall::Stat { who, ino } => {
                 job.call = Call { credentials: who, operation: Operation::Getattr { ino } };
                 self.after_atime(&mut job, ino);
@@ -308,6 +314,12 @@ impl Step<'_> {
                     return self.conclude(job, error);
                 }
             }
+            Kind::Initialize(open) => {
+                let new = self.session.files.handles.get(open).filter(|handle| handle.is_new);
+                let is_own =
+                    new.is_some_and(|it| job.call.operation.resendable_file() == Some(it.ino));
+                self.behind.initializer = is_own.then_some(job.ticket);
+            }
             Kind::Remove(name, _) => self.choose_keep(name.clone(), &mut job),
             Kind::Open { .. } if !matches!(job.call.operation, Operation::Open { .. }) => {
                 job.marks.push((Key::SentCreations, self.session.begin(Key::SentCreations)));
@@ -409,7 +421,7 @@ impl Step<'_> {
             self.session.files.note_xattr(*ino, name, value);
         }
         match core::mem::replace(&mut job.kind, Kind::Plain) {
-            Kind::Plain | Kind::Resolve | Kind::Wait => {
+            Kind::Plain | Kind::Initialize(_) | Kind::Resolve | Kind::Wait => {
                 if let (Operation::Lookup { parent, name }, Some(found)) =
                     (&job.call.operation, attributes(&answer))
                 {

@@ -118,6 +118,10 @@ pub(super) enum Due {
 }
 
 impl Locks {
+    pub(super) fn are_granted(&self) -> bool {
+        self.owners.values().any(|known| known.was_granted)
+    }
+
     pub(super) fn losses(&self, ino: Ino) -> u64 {
         self.lost.get(&ino).copied().unwrap_or(0)
     }

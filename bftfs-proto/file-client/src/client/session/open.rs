@@ -76,6 +76,8 @@ pub(super) struct Handle {
     /// Whether it counts in [`Files::open`]. A directory need not be kept.
     is_file: bool,
     pub(super) writes: bool,
+    /// It has created its file, and no descriptor of it was closed since.
+    pub(super) is_new: bool,
     pub(super) reading: Reading,
     pub(super) growth: Growth,
     /// The losses of the file from before it was opened, or that an fsync through it has reported.
@@ -217,6 +219,7 @@ impl Step<'_> {
         let handle = self.add_handle(job, open, found.ino);
         (handle.is_file, handle.writes, handle.reading) = (true, writes, Reading::new(found.size));
         handle.growth.size = found.size;
+        handle.is_new = matches!(job.kind, Kind::Created { .. }) && found.ctime == found.btime;
         if writes {
             self.session.files.note_writer(&found);
         }
@@ -230,6 +233,7 @@ impl Step<'_> {
             who: job.call.credentials.clone(),
             is_file: false,
             writes: false,
+            is_new: false,
             reading: Reading::new(0),
             growth: Growth::default(),
             reported: self.behind.losses(ino),

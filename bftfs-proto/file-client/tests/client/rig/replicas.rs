@@ -111,6 +111,20 @@ impl Rig {
 
     /// The replicas close the session of a client. The requests that were on their way fail.
     pub(crate) fn lose_session(&mut self, at: usize) {
+        self.end_session(at, false);
+    }
+
+    /// The same with a record: those that were executed get their answers, and the others go on.
+    pub(crate) fn expire_session(&mut self, at: usize) {
+        for id in self.all_held() {
+            if let Some(result) = self.requests[id].result.clone() {
+                self.end(id, result);
+            }
+        }
+        self.end_session(at, true);
+    }
+
+    fn end_session(&mut self, at: usize, is_settled: bool) {
         self.tick();
         let new = SessionId(self.number());
         let old = mem::replace(&mut self.below(at).session, new);
@@ -118,9 +132,9 @@ impl Rig {
         self.nudges.append(&mut self.host.nudges);
         self.invalidate();
         self.below(at).cache = Cache::default();
-        self.tell(at, ClientEvent::SessionLost);
+        self.tell(at, ClientEvent::SessionLost { is_settled });
         for id in 0..self.requests.len() {
-            if self.requests[id].at == at && self.has_left(id) {
+            if self.requests[id].at == at && self.has_left(id) && !is_settled {
                 self.end(id, Err(Failure::SessionLost));
             }
         }

@@ -37,9 +37,10 @@ impl Step<'_> {
     /// descriptor it took them. Those of the open file are pending release. Sends nothing if there
     /// are no locks.
     pub(in super::super) fn start_flush(&mut self, ticket: u64, open: OpenId, number: u64) {
-        let Some(handle) = self.session.files.handles.get(&open) else {
+        let Some(handle) = self.session.files.handles.get_mut(&open) else {
             return self.session.complete(ticket, INVALID);
         };
+        handle.is_new = false;
         let owner = Owner { ino: handle.ino, number };
         let result = if self.close_fails(open) { IO_ERROR } else { DONE };
         let unmarked = self.other_owners(owner, open);

@@ -1,0 +1,165 @@
+//! A change in a delegation: it is executed here and logged, and returns at once or when the
+//! replicas have it.
+
+use alloc::vec::Vec;
+
+use bftfs_fs::internals::{affected_files, charge, needed};
+use bftfs_fs::{Call, Errno, Ino, Lane, Operation, Outcome, Response};
+
+use crate::client::faults::FileFault;
+
+use super::cold::Way;
+use super::held::{Executed, Held};
+use super::log::{CALL_BYTES_MAX, Entry, NUMBERS, Prefix, size_in_log};
+use super::lost::is_durable;
+use super::waits::Waiting;
+use super::{Submission, WriteBehind};
+
+/// The files and directories that an operation names and changes.
+fn changed(operation: &mut Operation) -> Vec<Ino> {
+    let source = usize::from(matches!(operation, Operation::Copy { .. }));
+    operation.inos().skip(source).map(|ino| *ino).collect()
+}
+
+/// See [`Entry::files`].
+fn ordered_with(held: &Held, operation: &mut Operation) -> Vec<Ino> {
+    let mut files = affected_files(held.tree(), operation);
+    if is_durable(operation) && operation.resendable_file().is_none() {
+        files.push(NUMBERS);
+    }
+    files
+}
+
+impl WriteBehind {
+    /// Executes a change and logs it, once there is room for it.
+    pub(super) fn change(
+        &mut self,
+        last: Ino,
+        mut submission: Submission,
+        mut call: Call,
+    ) -> Option<Outcome> {
+        let held = self.held.get(&last)?;
+        let Some(Way { widened, written }) = self.ages.way(self.now, held, &call.operation) else {
+            return self.leave_to_replicas(last, submission);
+        };
+        let widened =
+            widened.map(|operation| Call { credentials: call.credentials.clone(), operation });
+        let bytes = widened.as_ref().map_or(submission.bytes, Call::encoded_len);
+        // The replicas would refuse it in the log, and all changes after it.
+        if bytes > CALL_BYTES_MAX || !call.operation.may_be_logged() {
+            return self.leave_to_replicas(last, submission);
+        }
+        let mut files = if self.settings.write_behind {
+            Vec::new()
+        } else {
+            ordered_with(held, &mut call.operation)
+        };
+        let Some((lane, is_carried)) = self.find_room(&mut submission, &files, bytes) else {
+            return self.block(submission);
+        };
+        let (charge, left) = (charge(&call.operation, bytes), self.budget_left());
+        let (mut changed, is_durable) = (changed(&mut call.operation), is_durable(&call.operation));
+        let (time, position) = (self.terms.clock.time(self.now), self.log.end());
+        let returns_early = self.returns_early(&submission, is_carried);
+        let held = self.held.get_mut(&last)?;
+        let Executed { outcome, charge, steps, made } = if needed(&call.operation, charge) <= left {
+            held.change(last, call, time, (charge, left), position + 1)
+        } else {
+            Executed::failed(Errno::ENOSPC)
+        };
+        match &outcome {
+            Err(Errno::ENOSPC) if !self.log.is_empty() => return self.block(submission),
+            Err(Errno::ENOSPC | Errno::EBUSY) => return self.leave_to_replicas(last, submission),
+            Ok(Response::Attributes(made) | Response::Unnamed(made)) => {
+                changed.push(made.ino);
+                files.extend((!files.is_empty()).then_some(made.ino));
+            }
+            Ok(_) | Err(_) => {}
+        }
+        self.status.local += 1;
+        if outcome.is_err() {
+            return Some(outcome);
+        }
+        let Submission { ticket, call, since, .. } = submission;
+        let entry = Entry {
+            position,
+            last,
+            time,
+            rewritten: self.log.rewrites.count(&call.operation, &outcome),
+            call,
+            widened,
+            bytes,
+            charge,
+            steps,
+            changed,
+            files,
+            made,
+            is_durable,
+            awaited_by: (!returns_early && !self.settings.write_behind).then_some(ticket),
+            is_in_doubt: false,
+        };
+        self.ages.note(self.now, written);
+        self.custodies.new_names.note(&entry, &self.log);
+        held.until = self.log.push(lane, entry, self.now);
+        held.changes += 1;
+        self.terms.clock.used(time);
+        self.credit.changed();
+        self.credit.used(bytes as u64);
+        self.make_room();
+        if returns_early {
+            return Some(outcome);
+        }
+        self.wait_for(Prefix(Some(lane), position + 1), Waiting::Answer { ticket, outcome, since });
+        None
+    }
+
+    /// The lane for a change of this size, and whether the link carries it in time. `None` if it
+    /// has to wait.
+    fn find_room(
+        &self,
+        submission: &mut Submission,
+        files: &[Ino],
+        bytes: usize,
+    ) -> Option<(Lane, bool)> {
+        let Some(lane) = self.log.choose(files, bytes, !submission.has_overflowed) else {
+            // Its program writes much, and would get on only by small steps.
+            submission.has_overflowed = submission.call.operation.data().is_some();
+            return None;
+        };
+        let main = self.log.lane(Lane::Main).bytes;
+        let is_express = lane == Lane::Express;
+        let is_carried = is_express || self.pace.carries(self.now, main + size_in_log(bytes));
+        let is_in_turn = is_express || self.blocked.is_empty();
+        let is_full = self.log.rewrites_much(lane) || !is_carried && main > 0;
+        (is_in_turn && !is_full).then_some((lane, is_carried))
+    }
+
+    /// Whether a change is acknowledged before the replicas have it. One that is too large for the
+    /// link never is, except for a run of appends, which was acknowledged before.
+    fn returns_early(&self, submission: &Submission, is_carried: bool) -> bool {
+        let operation = &submission.call.operation;
+        let may = self.settings.write_behind
+            || submission.initializes
+            || matches!(operation, Operation::Write { .. })
+            || !is_durable(operation)
+            || self.breaks(fault_of(operation));
+        may && is_carried || self.appends.is_run(submission.ticket)
+    }
+}
+
+/// The fault that has a change return early.
+const fn fault_of(operation: &Operation) -> FileFault {
+    if let Operation::Create { .. }
+    | Operation::Mknod { .. }
+    | Operation::Mkdir { .. }
+    | Operation::Symlink { .. }
+    | Operation::Link { .. }
+    | Operation::Unlink { .. }
+    | Operation::Rmdir { .. }
+    | Operation::Rename { .. } = operation
+    {
+        FileFault::EarlyNames
+    } else {
+        FileFault::EarlyAttributes
+    }
+}

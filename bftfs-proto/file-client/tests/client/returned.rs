@@ -1,0 +1,123 @@
+//! On a default mount, what has returned is at the replicas.
+
+use bftfs_file_client::FileCall;
+use bftfs_fs::{Ino, LEVEL, Lane, Operation, ROOT, RenameMode};
+
+use crate::harness as fs;
+use crate::rig::calls::*;
+use crate::rig::{ALL, Rig, kind};
+
+/// Client 0 holds a directory, and has created a file in it that is still open.
+pub(crate) fn scene(level: u32) -> (Rig, Ino, File) {
+    let mut rig = Rig::delegating(level);
+    let top = attributes(rig.call(0, plain(fs::mkdir(ROOT, "d", 0o777)))).ino;
+    let file = rig.create(0, top, "f");
+    assert!(rig.files(0).owns(file.ino));
+    (rig, top, file)
+}
+
+pub(crate) fn initialize(file: File, operation: Operation) -> FileCall {
+    FileCall::Initialize { open: file.open, call: as_root(operation) }
+}
+
+/// Whether a call waits for the replicas. If so, they have all changes afterwards.
+#[track_caller]
+fn waits(rig: &mut Rig, call: FileCall) -> bool {
+    rig.hold(ALL);
+    let ticket = rig.start(0, call);
+    let waits = rig.result(ticket).is_none();
+    rig.resume();
+    rig.outcome(ticket).unwrap();
+    assert!(!waits || rig.files(0).status().unsent == 0);
+    waits
+}
+
+#[test]
+fn only_writes_and_the_first_attributes_of_a_new_file_return_early() {
+    for level in [5, LEVEL] {
+        let (mut rig, top, file) = scene(level);
+        let ino = file.ino;
+        let mapped = Operation::WriteBack { ino, offset: 0, runs: vec![(0, 1)], data: "x".into() };
+        for (call, must_wait) in [
+            (file.write("data"), false),
+            (initialize(file, fs::chmod(ino, 0o600)), false),
+            (initialize(file, fs::setxattr(ino, "user.a", "b")), false),
+            (stat(ino), false),
+            (initialize(file, fs::chmod(top, 0o700)), true),
+            (initialize(file, truncate(ino, 3)), true),
+            (plain(fs::chmod(ino, 0o640)), true),
+            (file.change([truncate(ino, 2)]), true),
+            (file.change([mapped]), true),
+            (plain(fs::mkdir(top, "e", 0o777)), true),
+            (plain(fs::link(ino, top, "g")), true),
+            (plain(fs::rename((top, "g"), (top, "h"), RenameMode::Replace)), true),
+            (plain(fs::unlink(top, "h")), true),
+            (file.write("more"), false),
+            (file.flush(1), true),
+            (file.flush(1), false),
+            (initialize(file, fs::chmod(ino, 0o600)), true),
+        ] {
+            assert_eq!(waits(&mut rig, call.clone()), must_wait, "{call:?} at level {level}");
+        }
+        assert!(rig.files(0).owns(ino));
+    }
+}
+
+#[test]
+fn a_close_and_an_unlock_wait_for_the_writes_of_their_file_only() {
+    let (mut rig, top, file) = scene(LEVEL);
+    let (other, second) = (rig.create(0, top, "g"), rig.open(0, file.ino));
+    for _ in 0..3 {
+        [file.lock(1), file.unlock(1)].into_iter().for_each(|call| drop(rig.call(0, call)));
+    }
+    assert!(!waits(&mut rig, file.lock(1)), "it has the custody");
+    rig.call(0, file.write("data")).unwrap();
+    assert!(!waits(&mut rig, other.flush(2)));
+    assert!(waits(&mut rig, file.unlock(1)));
+    rig.call(0, file.write("more")).unwrap();
+    assert!(waits(&mut rig, second.flush(2)));
+}
+
+#[test]
+fn a_copied_file_takes_two_operations_and_closers_share_them() {
+    let (mut rig, top, _) = scene(LEVEL);
+    let before = rig.requests.len();
+    let files = ["a", "b", "c", "d"].map(|name| rig.create(0, top, name));
+    for file in files {
+        rig.call(0, file.write("data")).unwrap();
+        rig.call(0, initialize(file, fs::chmod(file.ino, 0o600))).unwrap();
+    }
+    rig.hold(ALL);
+    let closes = files.map(|file| rig.start(0, file.flush(1)));
+    rig.resume();
+    assert_eq!(closes.map(|ticket| rig.outcome(ticket)), [DONE; 4]);
+    assert_eq!(rig.requests.len() - before, 4 + 1);
+}
+
+/// Holds the main lane, with a large write of this file in it.
+pub(crate) fn congest(rig: &mut Rig, file: File) {
+    rig.hold(|operation| matches!(operation, Operation::LaneLog { lane: Lane::Main, .. }));
+    rig.call(0, file.change([fs::write(file.ino, 0, vec![b'x'; 30_000])])).unwrap();
+}
+
+#[test]
+fn small_calls_overtake_the_large_writes_of_another_file() {
+    let (mut rig, top, large) = scene(LEVEL);
+    congest(&mut rig, large);
+    let blocked = rig.start(0, large.change([fs::write(large.ino, 0, vec![b'y'; 1 << 20])]));
+    let small = rig.create(0, top, "g");
+    rig.call(0, small.write("data")).unwrap();
+    assert_eq!(rig.call(0, small.flush(1)), DONE);
+    rig.call(0, plain(fs::rename((top, "g"), (top, "h"), RenameMode::Replace))).unwrap();
+    rig.call(0, plain(fs::symlink(ROOT, "elsewhere", "d"))).unwrap();
+    let renames = rig.start(0, plain(fs::rename((top, "f"), (top, "i"), RenameMode::Replace)));
+    assert_eq!([blocked, renames].map(|ticket| rig.result(ticket)), [None, None]);
+    rig.resume();
+    assert!([blocked, renames].iter().all(|ticket| rig.outcome(*ticket).is_ok()));
+    let shown = [top, small.ino, large.ino].map(|ino| (ino, rig.call(0, stat(ino))));
+    rig.recall(0, top);
+    for (ino, shown) in shown {
+        assert_eq!(rig.outside(Operation::Getattr { ino }), shown);
+    }
+    assert_eq!(rig.sent(kind!(Log)), 0);
+}
