@@ -65,6 +65,8 @@ struct State<A: ?Sized> {
     rescuer: Option<Box<dyn Fn(Box<Rescue>) + Send>>,
     /// When the driver comes next.
     driver_due: Mono,
+    /// Since when a quorum is missing, as far as the log has been told.
+    logged_wait: Option<Mono>,
     host: ClientHost<A>,
 }
 
@@ -91,6 +93,7 @@ impl<A: AgreementClient + Send + 'static> Connection<A> {
             listener: None,
             rescuer: None,
             driver_due: Mono(u64::MAX),
+            logged_wait: None,
             host,
         };
         let (wake, last_handle) = (Box::new(wake), AtomicU64::new(0));
@@ -121,6 +124,7 @@ impl<A: AgreementClient + Send + ?Sized + 'static> Connection<A> {
         let (mut state, now) = self.lock();
         input(&mut state.host, now);
         let mut work = outputs::take(&mut state, |host| host.poll_output(now));
+        outputs::log_quorum(&mut state, now.mono);
         let due = state.host.poll_timeout();
         state.driver_due = due.unwrap_or(Mono(u64::MAX));
         drop(state);
@@ -178,12 +182,17 @@ impl<A: AgreementClient + Send + ?Sized + 'static> Connection<A> {
     }
 
     /// Calls `done` once everything that was acknowledged is at the replicas. The outcome is EIO if
-    /// changes of `ino` were lost, or if any are lost meanwhile.
-    pub fn flush(&self, ino: Ino, done: impl FnOnce(Result<Outcome, Failure>) + Send + 'static) {
+    /// changes of `ino` were lost, or if any are lost meanwhile. Returns a ticket for
+    /// [`Self::withdraw`] at once.
+    pub fn flush(
+        &self,
+        ino: Ino,
+        done: impl FnOnce(Result<Outcome, Failure>) + Send + 'static,
+    ) -> u64 {
         self.begin(done, |files, now, ticket, _| {
             files.flush(now.mono, ticket, ino);
             None
-        });
+        })
     }
 
     /// Submits a call and waits for its outcome. Not for callbacks.
@@ -191,9 +200,7 @@ impl<A: AgreementClient + Send + ?Sized + 'static> Connection<A> {
     /// # Errors
     /// Why the replicas gave none.
     pub fn call(&self, call: Call, how: How) -> Result<Outcome, Failure> {
-        let (done, result) = mpsc::channel();
-        self.submit(call, how, move |result| drop(done.send(result)));
-        result.recv().unwrap_or(Err(Failure::Deadline))
+        self.call_within(call, how, Duration::MAX)
     }
 
     /// As [`Self::call`]: a fast read if the operation allows that, and otherwise ordered.
@@ -201,8 +208,25 @@ impl<A: AgreementClient + Send + ?Sized + 'static> Connection<A> {
     /// # Errors
     /// Why the replicas gave no outcome.
     pub fn ask(&self, call: Call) -> Result<Outcome, Failure> {
+        self.ask_within(call, Duration::MAX)
+    }
+
+    /// As [`Self::ask`], but withdraws the call after `limit`, whatever deadline requests have.
+    ///
+    /// # Errors
+    /// Why the replicas gave no outcome.
+    pub fn ask_within(&self, call: Call, limit: Duration) -> Result<Outcome, Failure> {
         let how = if call.operation.effect().allows_fast_read() { How::Read } else { How::Ordered };
-        self.call(call, how)
+        self.call_within(call, how, limit)
+    }
+
+    fn call_within(&self, call: Call, how: How, limit: Duration) -> Result<Outcome, Failure> {
+        let (done, result) = mpsc::channel();
+        let ticket = self.submit(call, how, move |result| drop(done.send(result)));
+        result.recv_timeout(limit).unwrap_or_else(|_| {
+            self.withdraw(ticket);
+            Err(Failure::Deadline)
+        })
     }
 
     /// Sends an encoded operation past the file client, so that it waits for no write-behind log.
@@ -232,6 +256,19 @@ impl<A: AgreementClient + Send + ?Sized + 'static> Connection<A> {
     #[must_use]
     pub fn status(&self) -> BehindStatus {
         self.files(|files| files.status())
+    }
+
+    /// From now on, logs when calls begin to wait for a quorum and when that ends. See
+    /// [`ClientHost::watch_quorum`].
+    pub fn watch_quorum(&self) {
+        self.shared.state.lock().host.watch_quorum();
+    }
+
+    /// For how long no quorum has answered, if [`Self::watch_quorum`] has found one missing.
+    #[must_use]
+    pub fn quorum_wait(&self) -> Option<Duration> {
+        let (state, now) = self.lock();
+        state.host.quorum_missing_since().map(|since| between(since, now.mono))
     }
 
     /// What the replicas say without being asked, from now on.
@@ -310,3 +347,7 @@ impl<A: AgreementClient + Send + ?Sized + 'static> Connection<A> {
 }
 
 type CallResult = Result<Outcome, Failure>;
+
+const fn between(earlier: Mono, later: Mono) -> Duration {
+    Duration::from_nanos(later.0.saturating_sub(earlier.0))
+}

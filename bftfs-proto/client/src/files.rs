@@ -8,6 +8,7 @@ mod session;
 
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bftfs_file_client::{FileCall, write_bytes_max};
 use bftfs_fs::{
@@ -43,7 +44,7 @@ pub struct Files {
 
 impl Files {
     /// Connects as the client with this certificate and key, and acts as user 0 as far as the
-    /// client's rule allows that.
+    /// client's rule allows that. Without a quorum, calls wait until there is one again.
     ///
     /// # Errors
     /// If a file cannot be used, or no quorum of replicas answers within 30 s.
@@ -52,9 +53,24 @@ impl Files {
         certificate: impl AsRef<Path>,
         key: impl AsRef<Path>,
     ) -> Result<Self, ConnectError> {
+        Self::connect_with_timeout(cluster, certificate, key, Duration::MAX)
+    }
+
+    /// As [`Self::connect`], but a call fails with [`Cause::NoAnswer`] if no quorum has answered it
+    /// for `timeout`. Its change may still be made, so repeating it can make it twice. A wait for a
+    /// lock goes on.
+    ///
+    /// # Errors
+    /// If a file cannot be used, or no quorum of replicas answers within `timeout` or 30 s.
+    pub fn connect_with_timeout(
+        cluster: impl AsRef<Path>,
+        certificate: impl AsRef<Path>,
+        key: impl AsRef<Path>,
+        timeout: Duration,
+    ) -> Result<Self, ConnectError> {
         let session =
-            Arc::new(Session::connect(cluster.as_ref(), certificate.as_ref(), key.as_ref())?);
-        Ok(Self { session, who: Credentials::default() })
+            Session::connect(cluster.as_ref(), certificate.as_ref(), key.as_ref(), timeout);
+        Ok(Self { session: Arc::new(session?), who: Credentials::default() })
     }
 
     /// The same files for another user.
@@ -66,7 +82,8 @@ impl Files {
     /// The attributes of a file, as stat(2) gives them.
     ///
     /// # Errors
-    /// As stat(2), or if no quorum answers. So it is with all calls.
+    /// As stat(2), or if no quorum answers within a [timeout](Self::connect_with_timeout). So it is
+    /// with all calls.
     pub fn metadata(&self, path: impl AsRef<Path>) -> Result<Attributes, FileError> {
         let path = path.as_ref();
         self.find(path).map_err(FileError::about("examine", path))

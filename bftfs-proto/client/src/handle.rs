@@ -27,7 +27,8 @@ use crate::{Connection, Readiness};
 /// How a client works.
 #[derive(Clone, Copy, Debug)]
 pub struct ClientSettings {
-    /// How long a request of the file client waits for a quorum.
+    /// How long a request of the file client waits for a quorum. With [`Duration::MAX`] it has no
+    /// deadline.
     pub timeout: Duration,
     /// The memory for answers of the replicas, in bytes, if they are cached.
     pub cache_bytes: Option<usize>,

@@ -1,17 +1,22 @@
 //! Joins the file client and the agreement's client, for mounts, programs and the simulator.
 
+mod quorum;
+
 use alloc::collections::VecDeque;
 use core::cell::RefCell;
 
+use bftfs_fs::{Call, Credentials, Operation};
 use bftfs_proto::caching::CacheView;
-use bftfs_proto::client::{Client, ClientInput, ClientOutput};
+use bftfs_proto::client::{Client, ClientInput, ClientOutput, How};
 use bftfs_proto::types::{Mono, Now};
 use bytes::Bytes;
 
 use crate::{AnswerStore, FileClient, FileOutput, Notice};
 
+use self::quorum::{PROBE, QuorumWatch};
+
 /// The requests of the file client have their number plus this as their ticket. A driver may submit
-/// encoded operations of its own, with lower tickets.
+/// encoded operations of its own, with tickets below 2^61.
 pub const FILE_TICKETS: u64 = 1 << 62;
 
 /// What a [`ClientHost`] needs of a [`Client`]. Tests put a file service in its place.
@@ -93,14 +98,17 @@ pub struct ClientHost<A: ?Sized = Client> {
     timeout_nanos: u64,
     outputs: VecDeque<HostOutput>,
     has_left: bool,
+    quorum: Option<QuorumWatch>,
     /// Its inputs go through [`Self::handle`], and its outputs through [`Self::poll_output`].
     pub client: A,
 }
 
 impl<A> ClientHost<A> {
-    /// A request of `files` fails if no quorum has answered it after `timeout_nanos`.
+    /// A request of `files` fails if no quorum has answered it after `timeout_nanos`. With
+    /// `u64::MAX` it has no deadline.
     pub const fn new(client: A, files: FileClient, timeout_nanos: u64) -> Self {
-        Self { files, timeout_nanos, outputs: VecDeque::new(), has_left: false, client }
+        let outputs = VecDeque::new();
+        Self { files, timeout_nanos, outputs, has_left: false, quorum: None, client }
     }
 }
 
@@ -129,9 +137,22 @@ impl<A: AgreementClient + ?Sized> ClientHost<A> {
         self.has_left
     }
 
+    /// From now on, finds out whether late requests lack a quorum. That costs an ordered operation
+    /// after each 3 s in which requests wait and none is ordered.
+    pub fn watch_quorum(&mut self) {
+        self.quorum.get_or_insert_default();
+    }
+
+    /// Since when no quorum has answered, if [`Self::watch_quorum`] has found that one is missing.
+    pub fn quorum_missing_since(&self) -> Option<Mono> {
+        self.quorum.as_ref()?.missing_since()
+    }
+
     /// Gives the agreement's client an input.
     pub fn handle(&mut self, now: Now, input: ClientInput) {
-        self.has_left |= matches!(input, ClientInput::Leave);
+        if matches!(input, ClientInput::Leave) {
+            (self.has_left, self.quorum) = (true, None);
+        }
         self.client.handle(now, input);
     }
 
@@ -149,7 +170,8 @@ impl<A: AgreementClient + ?Sized> ClientHost<A> {
 
     /// When [`Self::on_timeout`] is due.
     pub fn poll_timeout(&self) -> Option<Mono> {
-        self.client.poll_timeout().into_iter().chain(self.files.poll_timeout()).min()
+        let quorum = self.quorum.as_ref().and_then(QuorumWatch::due);
+        [self.client.poll_timeout(), self.files.poll_timeout(), quorum].into_iter().flatten().min()
     }
 
     /// Handles what is due.
@@ -160,6 +182,15 @@ impl<A: AgreementClient + ?Sized> ClientHost<A> {
         }
         if is_due(self.files.poll_timeout()) {
             self.with_files(now, |files, cache| files.on_timeout(now.mono, cache));
+        }
+        if let Some(quorum) = &mut self.quorum
+            && is_due(quorum.due())
+            && quorum.on_timeout(now.mono)
+        {
+            let probe = Call { credentials: Credentials::default(), operation: Operation::Null };
+            let (operation, how, deadline) = (probe.encode(), How::Ordered, Mono(u64::MAX));
+            let submit = ClientInput::Submit { ticket: PROBE, operation, how, deadline };
+            self.client.handle(now, submit);
         }
     }
 
@@ -179,7 +210,13 @@ impl<A: AgreementClient + ?Sized> ClientHost<A> {
     }
 
     fn pass_up(&mut self, now: Now, output: ClientOutput) {
+        if let (Some(quorum), ClientOutput::Complete { ticket, result }) =
+            (&mut self.quorum, &output)
+        {
+            quorum.completed(now.mono, *ticket, result.as_ref().err().copied());
+        }
         match output {
+            ClientOutput::Complete { ticket: PROBE, .. } => {}
             ClientOutput::Complete { ticket: FILE_TICKETS.., .. } if self.has_left => {}
             ClientOutput::Complete { ticket: ticket @ FILE_TICKETS.., result } => {
                 let request = ticket - FILE_TICKETS;
@@ -199,6 +236,9 @@ impl<A: AgreementClient + ?Sized> ClientHost<A> {
                 let timeout_nanos = if needs_answer { u64::MAX } else { self.timeout_nanos };
                 let (ticket, deadline) = (FILE_TICKETS + request, now.mono.after(timeout_nanos));
                 let operation = operation.clone();
+                if let Some(quorum) = &mut self.quorum {
+                    quorum.submitted(now.mono, ticket, !how.is_read());
+                }
                 self.client.handle(now, ClientInput::Submit { ticket, operation, how, deadline });
             } else if let FileOutput::Withdraw(request) = output {
                 self.client.handle(now, ClientInput::Withdraw(FILE_TICKETS + request));

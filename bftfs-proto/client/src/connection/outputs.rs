@@ -5,12 +5,13 @@ use std::sync::Arc;
 use bftfs_file_client::{AgreementClient, ClientHost, FileOutput, HostOutput, Notice};
 use bftfs_fs::{LockQuestion, Outcome};
 use bftfs_proto::client::{ClientOutput, Failure};
+use bftfs_proto::types::Mono;
 use bytes::Bytes;
-use tracing::{error, warn};
+use tracing::{error, info, warn};
 
 use crate::unnested::unnested;
 
-use super::{Callback, Connection, State};
+use super::{Callback, Connection, State, between};
 
 type Ended<T> = Vec<(Callback<T>, Result<T, Failure>)>;
 
@@ -51,6 +52,20 @@ pub(super) fn take<A: AgreementClient + ?Sized>(
     work
 }
 
+/// Says once that a quorum is missing, and once that it is back.
+pub(super) fn log_quorum<A: AgreementClient + ?Sized>(state: &mut State<A>, now: Mono) {
+    let (missing, seconds) = (state.host.quorum_missing_since(), |it| between(it, now).as_secs());
+    match (std::mem::replace(&mut state.logged_wait, missing), missing) {
+        (None, Some(since)) => {
+            warn!("waiting for a quorum of replicas: none has answered for {} s", seconds(since));
+        }
+        (Some(since), None) if !state.host.has_left() => {
+            info!("a quorum of replicas answers again, after {} s", seconds(since));
+        }
+        _ => {}
+    }
+}
+
 impl Work {
     fn add<A: ?Sized>(&mut self, output: FileOutput, state: &mut State<A>) {
         match output {
@@ -72,7 +87,12 @@ impl Work {
             ),
             // The rescue that follows says more.
             FileOutput::Lost { name, .. } if name.is_empty() => {}
-            FileOutput::Lost { name, changes } => error!(
+            FileOutput::Lost { name, changes, cause: Some(cause) } => error!(
+                "lost {changes} changes in the directory \"{}\", all of one file: {cause}. Its \
+                 writers get EIO",
+                bftfs_config::text::shown(&name)
+            ),
+            FileOutput::Lost { name, changes, cause: None } => error!(
                 "lost {changes} changes in the directory \"{}\": the replicas did not confirm them \
                  in time, refused them, or gave the directory to others. Programs get EIO only if \
                  they have its files open, or sync them",

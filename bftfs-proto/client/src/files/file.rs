@@ -57,7 +57,8 @@ impl File {
     /// end of the file. Each mebibyte is from one moment. The position stays.
     ///
     /// # Errors
-    /// As pread(2), or if no quorum answers. So it is with all calls.
+    /// As pread(2), or if no quorum answers within a [timeout](Files::connect_with_timeout). So it
+    /// is with all calls.
     pub fn read_at(&self, buffer: &mut [u8], offset: u64) -> Result<usize, FileError> {
         self.attempt("read", || {
             self.check_readable()?;

@@ -13,8 +13,8 @@ use bftfs_proto::config::SESSION_NANOS;
 use super::{Cause, ConnectError};
 use crate::{ClientHandle, ClientSettings, Connection};
 
-/// How long a request waits for a quorum.
-const TIMEOUT: Duration = Duration::from_secs(30);
+/// How long each step of connecting waits for a quorum at most.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The memory for answers of the replicas, in bytes.
 const CACHE_BYTES: usize = 64 << 20;
 /// The interval at which the subscription is renewed.
@@ -32,16 +32,19 @@ impl Session {
         cluster: &Path,
         certificate: &Path,
         key: &Path,
+        timeout: Duration,
     ) -> Result<Self, ConnectError> {
         let settings =
-            ClientSettings { cache_bytes: Some(CACHE_BYTES), ..ClientSettings::direct(TIMEOUT) };
+            ClientSettings { cache_bytes: Some(CACHE_BYTES), ..ClientSettings::direct(timeout) };
         let client = ClientHandle::spawn_with(cluster, certificate, key, settings)?;
-        let readiness = client.ready(TIMEOUT);
+        let patience = timeout.min(CONNECT_TIMEOUT);
+        let readiness = client.ready(patience);
         if !readiness.is_ready() {
             return Err(ConnectError::NoQuorum(readiness));
         }
         let connection = client.connection();
-        crate::await_level(&connection, TIMEOUT)?;
+        crate::await_level(&connection, patience)?;
+        connection.watch_quorum();
         Ok(Self { client, connection, is_subscribed: AtomicBool::new(false) })
     }
 
