@@ -24,9 +24,11 @@
 //! The table is for a mount that neither caches nor writes behind. There a write is acknowledged
 //! when a quorum has it, and an fsync only waits for writes of other threads that are in progress.
 //!
-//! By default, a change in a delegated directory is acknowledged when it is in the memory of the
-//! mount. A quorum has it after an fsync, or when the mount has sent it by itself, about a second
-//! later. In `sync` durability a quorum has it on disk then, in `replicated` durability in memory.
+//! By default, a write in a delegated directory is acknowledged when it is in the memory of the
+//! mount, and so are the attributes that a thread gives the file that it has just created. A quorum
+//! has them after a close or an fsync, or when the mount has sent them by itself, about a second
+//! later. All other changes there wait for a quorum, except with `-o write_behind`. In `sync`
+//! durability a quorum has a change on disk then, in `replicated` durability in memory.
 
 mod attribute_cache;
 mod attributes;

@@ -15,6 +15,9 @@ use crate::files_in_use;
 use crate::options::{CacheLevel, FurtherOptions, MountOptions, OptionsError};
 use crate::session::Mode;
 
+/// The default of `--timeout` with `-o soft`.
+const SOFT_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// Mounts a bftfs cluster on a directory.
 #[derive(Parser, Clone, Debug)]
 #[command(name = "bftfs-mount", version = bftfs_config::VERSION)]
@@ -39,15 +42,17 @@ pub struct Cli {
     #[arg(long, value_enum)]
     pub mode: Option<ModeArgument>,
     /// Mount options: allow_other, default_permissions, ro, rw, dev, nodev, suid, nosuid, exec,
-    /// noexec, nosymfollow, hard, rdirplus, nordirplus, strictatime, relatime, noatime, nodiratime,
-    /// cache=all, cache=read, cache=none, commit=TIME, sync, page_cache, snapdir=NAME, fsname=NAME,
-    /// subtype=NAME, actimeo=SECONDS, async_append, async_write, snapshot=NAME. See mount(8),
-    /// mount.fuse3(8) and nfs(5). With actimeo, changes of other mounts may show that much later,
-    /// until the file is opened or locked. It excludes allow_other. With async_append, writes at
-    /// the end of a file return before the replicas have them. With async_write, so do all writes
-    /// to a new file, which are sent at close, at fsync or after a second. Both exclude sync. With
-    /// snapshot, the mount shows that snapshot, read-only and with the inode numbers of the live
-    /// files.
+    /// noexec, nosymfollow, hard, soft, rdirplus, nordirplus, strictatime, relatime, noatime,
+    /// nodiratime, cache=all, cache=read, cache=none, commit=TIME, sync, page_cache, snapdir=NAME,
+    /// fsname=NAME, subtype=NAME, actimeo=SECONDS, write_behind, async_append, async_write,
+    /// snapshot=NAME. See mount(8), mount.fuse3(8) and nfs(5). With actimeo, changes of other
+    /// mounts may show that much later, until the file is opened or locked. It excludes
+    /// allow_other. With write_behind, all changes in directories that only this mount uses return
+    /// before the replicas have them, and are lost if it dies or stays away: it is for data that
+    /// can be made again, and needs cache=all. With async_append, writes at the end of any file
+    /// return before the replicas have them. With async_write, so do all writes to a new file,
+    /// which are sent at close, at fsync or after a second. All three exclude sync. With snapshot,
+    /// the mount shows that snapshot, read-only and with the inode numbers of the live files.
     /// uidmap=LOCAL:CLUSTER:COUNT and gidmap=LOCAL:CLUSTER:COUNT map a range of ids of this machine
     /// to one of the cluster, and can be repeated. Other ids show as nobody, and get no access.
     /// The option compress sends large writes compressed, for thin links. Their sizes on the
@@ -71,11 +76,11 @@ pub struct Cli {
     /// Return when the file system is mounted, and serve it in the background.
     #[arg(long)]
     pub daemon: bool,
-    /// How long one request may take before it fails with ETIMEDOUT (30s, 500ms, 2min). With
-    /// `-o hard` the default is 24h.
-    #[arg(long, value_name = "TIME", default_value = "30s", value_parser = duration)]
-    #[arg(default_value_if("options", "hard", "24h"))]
-    pub timeout: Duration,
+    /// How long one request may take before it fails with ETIMEDOUT (30s, 500ms, 2min), although
+    /// its change may still be made. By default calls wait until a quorum answers or their process
+    /// is killed. With `-o soft` the default is 30s.
+    #[arg(long, value_name = "TIME", value_parser = duration)]
+    pub timeout: Option<Duration>,
     /// How long to wait for a quorum of replicas when mounting.
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = duration)]
     pub connect_timeout: Duration,
@@ -144,6 +149,9 @@ pub enum UsageError {
     /// A cache in a mode that orders every read.
     #[error("-o cache has no effect in the mode strict, which orders every read: leave it out")]
     StrictCache,
+    /// `write_behind` beside this, with which a mount gets no delegations.
+    #[error("-o write_behind needs delegations, which {0} rules out: give only one of them")]
+    NoDelegations(&'static str),
     /// `actimeo` on a mount for several users.
     #[error(
         "-o actimeo cannot be used with allow_other: names that the kernel keeps for one user \
@@ -179,7 +187,22 @@ impl Cli {
         if options.allow_other && !further.actimeo.is_zero() {
             return Err(UsageError::SharedNames);
         }
-        Ok((mode, options, further))
+        let obstacle = match options.cache {
+            _ if mode == Mode::Strict => Some("the mode strict"),
+            _ if options.sync => Some("-o sync or -o dirsync"),
+            Some(CacheLevel::None) => Some("-o cache=none"),
+            Some(CacheLevel::Read) => Some("-o cache=read"),
+            Some(CacheLevel::All) | None => None,
+        };
+        match obstacle.filter(|_| further.write_behind) {
+            Some(obstacle) => Err(UsageError::NoDelegations(obstacle)),
+            None => Ok((mode, options, further)),
+        }
+    }
+
+    /// How long a request waits for a quorum, if it has a deadline.
+    pub(crate) fn request_timeout(&self, further: &FurtherOptions) -> Option<Duration> {
+        self.timeout.or_else(|| further.soft.then_some(SOFT_TIMEOUT))
     }
 }
 
@@ -249,12 +272,26 @@ mod tests {
     }
 
     #[test]
+    fn requests_have_a_deadline_only_with_soft_or_a_timeout() {
+        for (line, seconds) in [
+            ("-o rw", None),
+            ("-o ro,hard", None),
+            ("-o soft", Some(30)),
+            ("-o soft,hard", None),
+            ("-o hard -o soft", Some(30)),
+            ("--timeout 45", Some(45)),
+            ("--timeout 5 -o hard", Some(5)),
+            ("-o soft --timeout 2min", Some(120)),
+        ] {
+            let cli = parse(&Vec::from_iter(line.split(' ')));
+            let (_, _, further) = cli.settle_all().expect("options");
+            assert_eq!(cli.request_timeout(&further), seconds.map(Duration::from_secs), "{line}");
+        }
+    }
+
+    #[test]
     fn times_have_units_and_bounds() {
-        assert_eq!(parse(&["--timeout", "1500ms"]).timeout, Duration::from_millis(1500));
-        assert_eq!(parse(&[]).timeout, Duration::from_secs(30));
-        assert_eq!(parse(&["--timeout", "45"]).timeout, Duration::from_secs(45));
-        assert_eq!(parse(&["-o", "ro,hard"]).timeout, Duration::from_hours(24));
-        assert_eq!(parse(&["-o", "hard", "--timeout", "5"]).timeout, Duration::from_secs(5));
+        assert_eq!(parse(&["--timeout", "1500ms"]).timeout, Some(Duration::from_millis(1500)));
         for wrong in ["0s", "2days", "soon"] {
             assert!(duration(wrong).is_err(), "{wrong}");
         }

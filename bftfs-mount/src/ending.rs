@@ -49,7 +49,7 @@ impl<'a> Ending<'a> {
     /// Writes what mappings have changed. It comes first: a delegation may take it.
     pub(crate) fn write(&mut self, mappings: &mut Mappings<'_>, volume: &Volume) {
         let mut shown = Instant::now();
-        mappings.write(volume, || {
+        mappings.write(volume, self.backlog, || {
             if shown.elapsed() >= TICK {
                 shown = Instant::now();
                 self.show("writing what mappings changed; a second signal gives it up".to_owned());
@@ -75,7 +75,8 @@ impl<'a> Ending<'a> {
         } else if !is_sent && self.stopping.gives_up() {
             warn!("no quorum of replicas answered for {SILENCE_MAX:?}: the mount gives up");
         } else if !is_sent {
-            warn!("no quorum of replicas took changes within --timeout: the mount gives up");
+            let patience = backlog.patience;
+            warn!("no quorum of replicas took changes within {patience:?}: the mount gives up");
         } else if connection.leave(RETURN_TIMEOUT) {
             return;
         }

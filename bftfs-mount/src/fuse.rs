@@ -13,6 +13,7 @@ mod asked;
 mod convert;
 mod filesystem;
 mod indexes;
+mod interrupts;
 mod kernel;
 mod last_pages;
 mod locks;
@@ -37,7 +38,7 @@ pub(crate) use last_pages::Extent;
 pub(crate) use page_cache::NEEDS_PAGE_CACHE;
 
 use indexes::Indexes;
-use locks::Interrupts;
+use interrupts::Interrupts;
 use page_cache::PageCache;
 
 /// Inode numbers are never reused.

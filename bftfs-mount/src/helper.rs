@@ -177,7 +177,7 @@ mod tests {
     #[test]
     fn the_last_of_two_values_counts() {
         let cli = command("mount.bftfs /a /srv -o key=/b/k,timeout=5,timeout=7");
-        assert_eq!((cli.key, cli.timeout.as_secs()), ("/b/k".into(), 7));
+        assert_eq!((cli.key, cli.timeout.map(|it| it.as_secs())), ("/b/k".into(), Some(7)));
     }
 
     #[test]

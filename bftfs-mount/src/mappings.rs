@@ -4,7 +4,7 @@ use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 
 use fuser::INodeNo;
 
-use crate::backlog::TICK;
+use crate::backlog::{Backlog, TICK};
 use crate::calls::{Volume, WriteTo};
 use crate::fuse::{Extent, Kernel};
 use crate::session::{Completion, Error};
@@ -30,10 +30,16 @@ impl<'a> Mappings<'a> {
         Self { kernel, fetching, failed: Vec::new() }
     }
 
-    /// Writes the pages, until a write times out. `goes_on` is asked before each write and every
-    /// [`TICK`].
-    pub(crate) fn write(&mut self, volume: &Volume, mut goes_on: impl FnMut() -> bool) {
-        wait(&self.fetching, &mut goes_on);
+    /// Writes the pages, until a write takes longer than `backlog` waits. `goes_on` is asked before
+    /// each write and every [`TICK`].
+    pub(crate) fn write(
+        &mut self,
+        volume: &Volume,
+        backlog: &Backlog,
+        mut goes_on: impl FnMut() -> bool,
+    ) {
+        let mut lasts = backlog.begin_wait();
+        wait(&self.fetching, || goes_on() && lasts());
         while let Some(extent) = self.kernel.last_pages.take() {
             let (done, written) = mpsc::channel();
             if goes_on() {
@@ -44,7 +50,8 @@ impl<'a> Mappings<'a> {
             } else {
                 drop(done);
             }
-            let result = wait(&written, &mut goes_on).unwrap_or(Err(Error::TIMEDOUT));
+            let mut lasts = backlog.begin_wait();
+            let result = wait(&written, || goes_on() && lasts()).unwrap_or(Err(Error::TIMEDOUT));
             // After a loss, such a write does not tell that it has failed.
             if result.is_err() || volume.connection().files(|files| files.losses(extent.ino)) > 0 {
                 self.failed.push(extent);

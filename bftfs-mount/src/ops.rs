@@ -8,6 +8,7 @@ use std::time::Duration;
 use bftfs_client::ClientHandle;
 use bftfs_config::Identity;
 use bftfs_file_client::BehindStatus;
+use bftfs_net::clock::nanos;
 use bftfs_net::counters::CounterReport;
 use bftfs_ops::metrics::Metrics;
 use bftfs_ops::{CommandError, Operated, OperatorCommand};
@@ -46,6 +47,8 @@ pub struct MountReport {
     ready: bool,
     /// The same in words: which replicas are connected, and why others are not.
     replicas: String,
+    /// For how long no quorum has answered, if calls wait for one. One may be connected.
+    quorum_wait_ms: Option<u64>,
     connected: Vec<u32>,
     missing: BTreeMap<u32, String>,
     open_files: usize,
@@ -118,6 +121,7 @@ impl Operated for OperatedMount {
             facts: self.facts.clone(),
             ready: readiness.is_ready(),
             replicas: readiness.to_string(),
+            quorum_wait_ms: self.connection.quorum_wait().map(|wait| nanos(wait) / 1_000_000),
             connected: readiness.answered.iter().map(|id| id.0).collect(),
             missing: readiness
                 .missing
@@ -157,7 +161,10 @@ impl Operated for OperatedMount {
     }
 
     fn unready(report: &MountReport) -> Option<String> {
-        (!report.ready).then(|| report.replicas.clone())
+        let replicas = &report.replicas;
+        let waits =
+            |ms| format!("waiting for a quorum of replicas for {} s: {replicas}", ms / 1000);
+        report.quorum_wait_ms.map(waits).or_else(|| (!report.ready).then(|| replicas.clone()))
     }
 }
 
@@ -200,6 +207,9 @@ fn number(count: u64) -> f64 {
 
 fn measure_replicas(report: &MountReport, metrics: &mut Metrics) {
     metrics.flag("ready", "Whether a quorum is connected", &[], report.ready);
+    let wait = Duration::from_millis(report.quorum_wait_ms.unwrap_or(0)).as_secs_f64();
+    let help = "For how long no quorum has answered, if calls wait for one";
+    metrics.gauge("quorum_wait_seconds", help, &[], wait);
     let ids = report.connected.iter().chain(report.missing.keys());
     for id in ids {
         let (peer, connected) = (format!("replica {id}"), report.connected.contains(id));

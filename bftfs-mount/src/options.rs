@@ -36,7 +36,6 @@ const IGNORED: &[&str] = &[
     "nomand",
     "acl",
     "user_xattr",
-    "soft",
     "intr",
     "fg",
     "bg",
@@ -53,7 +52,7 @@ pub enum CacheLevel {
     None,
     /// What was read.
     Read,
-    /// Also changes of files that only this mount uses: they are sent later.
+    /// Also the files that only this mount uses, which it changes itself.
     #[default]
     All,
 }
@@ -87,7 +86,7 @@ pub struct MountOptions {
     pub cache: Option<CacheLevel>,
     /// Every change is at the replicas before its call returns.
     pub sync: bool,
-    /// How long a change may wait before it is sent (the name is from ext4(5)).
+    /// How long an acknowledged change may wait before it is sent (the name is from ext4(5)).
     pub commit: Duration,
     /// The name of the source in the mount table.
     pub fsname: String,
@@ -102,6 +101,10 @@ pub(crate) struct FurtherOptions {
     pub(crate) async_append: bool,
     pub(crate) async_write: bool,
     pub(crate) compress: bool,
+    /// Requests have a deadline even without `--timeout`.
+    pub(crate) soft: bool,
+    /// All changes in delegations return before the replicas have them.
+    pub(crate) write_behind: bool,
     pub(crate) log_errors: Option<LogErrors>,
     pub(crate) snapdir: Option<String>,
     /// The name of the snapshot to mount.
@@ -129,9 +132,9 @@ pub enum OptionsError {
          suid, nosuid, exec, noexec, nosymfollow, hard, soft, rdirplus, nordirplus, strictatime, \
          relatime, noatime, diratime, nodiratime, cache=none, cache=read, cache=all, commit=TIME, \
          sync, async, dirsync, lazytime, page_cache, actimeo=SECONDS, snapdir=NAME, fsname=NAME, \
-         subtype=NAME, async_append, async_write, compress, snapshot=NAME, uidmap=RANGE, \
-         gidmap=RANGE, log_errors, log_errors=all, restored=FILE, fingerprint=DIGITS, \
-         context=LABEL, fscontext=LABEL, defcontext=LABEL, rootcontext=LABEL"
+         subtype=NAME, write_behind, async_append, async_write, compress, snapshot=NAME, \
+         uidmap=RANGE, gidmap=RANGE, log_errors, log_errors=all, restored=FILE, \
+         fingerprint=DIGITS, context=LABEL, fscontext=LABEL, defcontext=LABEL, rootcontext=LABEL"
     )]
     Unknown(String),
     /// An option whose value is missing or has a comma, backslash or control character.
@@ -216,8 +219,9 @@ impl MountOptions {
             "async" => self.sync = false,
             "symfollow" => self.symfollow = true,
             "nosymfollow" => self.symfollow = false,
-            // The default of `--timeout`.
-            "hard" => {}
+            "hard" => further.soft = false,
+            "soft" => further.soft = true,
+            "write_behind" => further.write_behind = true,
             "async_append" => further.async_append = true,
             "async_write" => further.async_write = true,
             "compress" => further.compress = true,
@@ -406,7 +410,7 @@ mod tests {
         assert_eq!(parse("strictatime,atime,norelatime").mode, Some(Mode::Strict));
         assert!(parse("nosymfollow").flags(Mode::Strict).contains(MountFlags::NOSYMFOLLOW));
         let ignored =
-            "soft,bg,acl,user_xattr,X-mount.mkdir,comment=a,user=bob,nosymfollow,symfollow";
+            "intr,bg,acl,user_xattr,X-mount.mkdir,comment=a,user=bob,nosymfollow,symfollow";
         assert_eq!(parse(ignored), MountOptions::default());
     }
 

@@ -98,11 +98,12 @@ pub fn run(cli: Cli) -> Result<(), MountError> {
     }
     let rescuer = Rescuer::start(places).context("cannot start a thread").or_status(EXIT_SYSTEM)?;
     let cluster = ClusterFile::load(&cli.cluster).or_status(EXIT_SYSTEM)?;
-    let caching = options.caching(mode);
+    let (caching, timeout) = (options.caching(mode), cli.request_timeout(&further));
+    let behind = behind(&cli, (&options, &further), caching);
     let settings = ClientSettings {
-        timeout: cli.timeout,
+        timeout: timeout.unwrap_or(Duration::MAX),
         cache_bytes: (caching != CacheLevel::None).then_some(cli.cache_bytes),
-        behind: behind(&cli, &options, caching),
+        behind,
         compresses: further.compress,
     };
     let client = ClientHandle::spawn_with(&cli.cluster, &cli.cert, &cli.key, settings);
@@ -122,13 +123,13 @@ pub fn run(cli: Cli) -> Result<(), MountError> {
     let policy = options.policy(mode).with_cache_bytes(cli.cache_bytes);
     let volume =
         Volume::with_ids(connection.clone(), policy, (further.actimeo, cli.cache_bytes), ids);
-    let backlog = Arc::new(Backlog::new(connection, rescuer));
+    let backlog = Arc::new(Backlog::new(connection, rescuer, timeout));
     let (stats, followers) = Default::default();
     let mount =
         Mount { mode, options, mountpoint, cluster, client, backlog, volume, stats, followers };
     let (desk, watch, stopping) = mount.prepare(&cli, &further).inspect_err(|_| mount.close())?;
     let (kernel, control, files) =
-        mount.begin(&cli, &further.labels, &watch).inspect_err(|_| mount.close())?;
+        mount.begin(&cli, &further, &watch).inspect_err(|_| mount.close())?;
     let served = watch.wait(&mount.mountpoint).or_status(EXIT_SYSTEM);
     let last_control = Control::open_ending(Arc::clone(&mount.backlog), mount.followers.clone());
     // The next mount may want the same sockets.
@@ -174,11 +175,16 @@ struct Mount {
 }
 
 /// How changes are sent later, if they are.
-fn behind(cli: &Cli, options: &MountOptions, caching: CacheLevel) -> BehindSettings {
+fn behind(
+    cli: &Cli,
+    (options, further): (&MountOptions, &FurtherOptions),
+    caching: CacheLevel,
+) -> BehindSettings {
     BehindSettings {
         delegates: caching == CacheLevel::All,
+        write_behind: further.write_behind,
         commit_nanos: nanos(options.commit),
-        patience_nanos: nanos(cli.timeout),
+        patience_nanos: cli.request_timeout(further).map_or(u64::MAX, nanos),
         bytes_max: cli.own_bytes.unwrap_or_else(memory::own_bytes),
     }
 }
@@ -195,7 +201,7 @@ impl Mount {
         reach(&self.client, &self.volume, cli.connect_timeout).or_status(EXIT_MOUNT)?;
         await_level(&self.backlog.connection, cli.connect_timeout).or_status(EXIT_MOUNT)?;
         if let Some(name) = further.snapshot.as_deref() {
-            show_snapshot(&self.backlog.connection, self.volume.ids(), name)
+            show_snapshot(&self.backlog.connection, self.volume.ids(), name, cli.connect_timeout)
                 .or_status(EXIT_MOUNT)?;
         }
         if let Some(which) = further.log_errors {
@@ -204,10 +210,11 @@ impl Mount {
                 .context("cannot start a thread")
                 .or_status(EXIT_SYSTEM)?;
         }
+        self.backlog.connection.watch_quorum();
         keep_session(&self.volume, cli.renewal, cli.connect_timeout);
         let desk = self.open_desk(cli).or_status(EXIT_SYSTEM)?;
-        let (watch, client) = (Watch::start().or_status(EXIT_SYSTEM)?, self.client.clone());
-        let stopping = Stopping::start(self.backlog.clone(), watch.signalled.clone(), client);
+        let watch = Watch::start().or_status(EXIT_SYSTEM)?;
+        let stopping = Stopping::start(self.backlog.clone(), watch.signalled.clone());
         Ok((desk, watch, stopping.context("cannot start a thread").or_status(EXIT_SYSTEM)?))
     }
 
@@ -215,10 +222,10 @@ impl Mount {
     fn begin(
         &self,
         cli: &Cli,
-        labels: &Labels,
+        further: &FurtherOptions,
         watch: &Watch,
     ) -> Result<(Kernel, Option<Control>, Option<File>), MountError> {
-        let kernel = self.start(labels, watch).or_status(EXIT_MOUNT)?;
+        let kernel = self.start(&further.labels, watch).or_status(EXIT_MOUNT)?;
         let mut files = None;
         let control = mount_table::find(&self.mountpoint).and_then(|mounted| {
             watch.mounted(mounted.device.clone());
@@ -229,7 +236,7 @@ impl Mount {
         if let Err(why) = &control {
             warn!("umount and bftfs-sync will show no progress: cannot open their socket: {why}");
         }
-        self.announce();
+        self.announce(further.write_behind);
         // If nobody waits any more, the mount ends in the usual way: it may have changes already.
         if cli.background
             && let Err(why) = daemon::notify_ready()
@@ -286,7 +293,7 @@ impl Mount {
         }
     }
 
-    fn announce(&self) {
+    fn announce(&self, write_behind: bool) {
         bftfs_ops::notify_ready(&format!("{} on {}", self.cluster.name, self.mountpoint.display()));
         info!(
             "cluster {} is mounted on {}; mode {}: {}",
@@ -298,9 +305,10 @@ impl Mount {
         if let Some(warning) = request_timeout::warning() {
             warn!("{warning}");
         }
-        let writes_behind = self.options.caching(self.mode) == CacheLevel::All
-            || self.volume.session().has_async_writes();
-        let which = sent_writes(writes_behind.then_some(self.options.commit));
+        let delegates = self.options.caching(self.mode) == CacheLevel::All;
+        let sends_later = delegates || self.volume.session().has_async_writes();
+        let commit = sends_later.then_some(self.options.commit);
+        let which = sent_writes(commit, delegates && write_behind);
         match self.cluster.durability {
             Durability::Sync => info!("durability sync: {which} are on the disks of a quorum"),
             Durability::Replicated => warn!(
@@ -359,18 +367,19 @@ impl Mount {
     }
 }
 
-/// Says which writes a quorum has. A mount that writes behind sends them after `commit`.
-fn sent_writes(commit: Option<Duration>) -> String {
-    commit.map_or_else(
-        || "acknowledged writes".to_owned(),
-        |commit| {
-            let seconds = commit.as_secs_f64();
-            format!(
-                "writes may be in the memory of this mount alone until an fsync, or for about \
-                 {seconds} s; then they"
-            )
-        },
-    )
+/// Says which changes a quorum has. A mount that sends some later does so after `commit`.
+fn sent_writes(commit: Option<Duration>, write_behind: bool) -> String {
+    match commit.map(|commit| commit.as_secs_f64()) {
+        None => "acknowledged writes".to_owned(),
+        Some(seconds) if write_behind => format!(
+            "with -o write_behind, changes may be in the memory of this mount alone until an \
+             fsync, or for about {seconds} s; then they"
+        ),
+        Some(seconds) => format!(
+            "writes to open files may be in the memory of this mount alone until a close or an \
+             fsync, or for about {seconds} s; then they, like all other acknowledged changes,"
+        ),
+    }
 }
 
 /// Waits until a quorum is connected and has answered a request.
@@ -424,14 +433,20 @@ fn reach(client: &ClientHandle, volume: &Volume, timeout: Duration) -> anyhow::R
 }
 
 /// Puts the snapshot with this name in place of the live files.
-fn show_snapshot(connection: &Connection, ids: &IdMap, name: &str) -> anyhow::Result<()> {
+fn show_snapshot(
+    connection: &Connection,
+    ids: &IdMap,
+    name: &str,
+    timeout: Duration,
+) -> anyhow::Result<()> {
     let (uid, gid) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
     let (uid, gid) = (ids.users.of_caller(uid), ids.groups.of_caller(gid));
     let credentials = Credentials { uid, gid, groups: Vec::new() };
     let operation =
         Operation::Snapshots { ino: bftfs_fs::ROOT, name: Some(name.to_owned().into()) };
     let failed = || format!("cannot look for the snapshot {name:?}");
-    let found = match connection.ask(Call { credentials, operation }).with_context(failed)? {
+    let answer = connection.ask_within(Call { credentials, operation }, timeout);
+    let found = match answer.with_context(failed)? {
         Ok(Response::Snapshots(list)) => list.first().map(|(number, _)| *number),
         Ok(_) | Err(Errno::ENOENT) => None,
         Err(errno) => bail!("{}: {errno}", failed()),
@@ -482,8 +497,10 @@ mod tests {
 
     #[test]
     fn only_a_mount_that_sends_at_once_says_that_a_quorum_has_acknowledged_writes() {
-        assert_eq!(sent_writes(None), "acknowledged writes");
-        let behind = sent_writes(Some(Duration::from_secs(5)));
+        assert_eq!(sent_writes(None, false), "acknowledged writes");
+        let [default, behind] =
+            [false, true].map(|it| sent_writes(Some(Duration::from_secs(5)), it));
+        assert!(default.contains("until a close or an fsync, or for about 5 s"), "{default}");
         assert!(behind.contains("until an fsync, or for about 5 s"), "{behind}");
     }
 }

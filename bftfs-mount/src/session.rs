@@ -88,6 +88,7 @@ fn bytes_of(call: &FileCall) -> Option<usize> {
         FileCall::Change { parts, .. } => Some(parts.iter().map(of_part).sum()),
         FileCall::Plain(call)
         | FileCall::Resolve(call)
+        | FileCall::Initialize { call, .. }
         | FileCall::Remove { call, .. }
         | FileCall::Open { call, .. } => Some(call.encoded_len()),
         _ => Some(0),
@@ -111,6 +112,13 @@ impl Session {
     /// Ends `call` with EINTR soon after `thread`, which waits for it, was killed.
     pub(crate) fn watch<T: 'static>(&self, thread: u32, call: &Completion<T>) {
         self.watch.add(thread, call.watched());
+    }
+
+    /// Ends `call` with EINTR if it has no answer `pause` after the `signal`. For a thread that
+    /// cannot be watched.
+    pub fn end_after<T: 'static>(&self, signal: &Interrupt, pause: Duration, call: &Completion<T>) {
+        let (watch, call) = (Arc::clone(&self.watch), call.watched());
+        signal.then(Box::new(move || watch.end_after(pause, call)));
     }
 
     /// Has the file client do what is `asked`, and passes `call` on to `next` with the answer.

@@ -11,10 +11,7 @@ use std::sync::{Arc, OnceLock};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use bftfs_client::ClientHandle;
 use bftfs_file_client::BehindStatus;
-use bftfs_fs::{Call, Credentials, Operation};
-use bftfs_proto::client::How;
 use parking_lot::Mutex;
 
 use crate::backlog::{Backlog, NO_FILE};
@@ -24,9 +21,6 @@ use crate::rescue::Rescuer;
 const COPY_AFTER: Duration = Duration::from_secs(4);
 /// How long the replicas may be silent before the mount gives up, whatever `--timeout` is.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(60);
-/// After so much silence, the mount asks something small: on a slow link, one log may take longer
-/// than [`SILENCE_MAX`]. The connection asks too, but only after a part of `--timeout`.
-const ASK_AFTER: Duration = Duration::from_secs(5);
 /// The pause between two looks at the backlog.
 const PAUSE: Duration = Duration::from_millis(250);
 /// How long the end waits until spare copies are removed.
@@ -49,16 +43,12 @@ enum Copies {
 
 impl Stopping {
     /// Starts the thread, which waits for `signal`.
-    pub(crate) fn start(
-        backlog: Arc<Backlog>,
-        signal: Arc<OnceLock<()>>,
-        client: ClientHandle,
-    ) -> io::Result<Arc<Self>> {
+    pub(crate) fn start(backlog: Arc<Backlog>, signal: Arc<OnceLock<()>>) -> io::Result<Arc<Self>> {
         let stopping = Arc::new(Self::default());
         let shared = Arc::clone(&stopping);
         thread::Builder::new().name("stopping".into()).spawn(move || {
             signal.wait();
-            shared.guard(&backlog, &client);
+            shared.guard(&backlog);
         })?;
         Ok(stopping)
     }
@@ -75,20 +65,15 @@ impl Stopping {
         }
     }
 
-    fn guard(&self, backlog: &Backlog, client: &ClientHandle) {
-        let (connection, mut silence) = (&backlog.connection, Silence::new(Instant::now()));
-        let (mut due, mut copied) = (Instant::now() + COPY_AFTER, None);
+    fn guard(&self, backlog: &Backlog) {
+        let (connection, signalled) = (&backlog.connection, Instant::now());
+        let (mut due, mut copied) = (signalled + COPY_AFTER, None);
         // Neither a second flush nor a second copy begins while one is under way.
         let (mut flushing, mut copying) = (None::<Receiver<bool>>, None::<Receiver<()>>);
-        let mut asking = None::<Receiver<()>>;
         loop {
-            outcome(&mut asking);
             let (now, status) = (Instant::now(), connection.status());
-            if silence.is_too_long(now, client.report().operations.ordered) {
+            if connection.quorum_wait().is_some_and(|it| it.min(now - signalled) >= SILENCE_MAX) {
                 self.is_silent.store(true, Ordering::Relaxed);
-            }
-            if asking.is_none() && silence.needs_question(now) {
-                asking = Some(ask(client));
             }
             if outcome(&mut flushing) == Some(true) || status.unsent == 0 {
                 due = now + COPY_AFTER;
@@ -117,17 +102,6 @@ impl Stopping {
     }
 }
 
-/// Sends an ordered request that does nothing, and that waits for no log.
-fn ask(client: &ClientHandle) -> Receiver<()> {
-    let (done, answered) = mpsc::channel();
-    let call = Call { credentials: Credentials::default(), operation: Operation::Null };
-    let done = move |_| {
-        let _heard = done.send(());
-    };
-    client.connection().send(call.encode(), How::Ordered, SILENCE_MAX, done);
-    answered
-}
-
 /// Differs whenever the unconfirmed changes do. Their number and size are not enough: a writer that
 /// waits for room replaces each confirmed change with one of the same size.
 fn mark(status: BehindStatus) -> Option<(u64, u64)> {
@@ -137,29 +111,6 @@ fn mark(status: BehindStatus) -> Option<(u64, u64)> {
 /// Takes the result of a job, if it has ended.
 fn outcome<T>(job: &mut Option<Receiver<T>>) -> Option<T> {
     job.as_ref()?.try_recv().ok().inspect(|_| *job = None)
-}
-
-/// The time since the number of answers last changed.
-struct Silence {
-    since: Instant,
-    answers: u64,
-}
-
-impl Silence {
-    const fn new(since: Instant) -> Self {
-        Self { since, answers: 0 }
-    }
-
-    fn is_too_long(&mut self, now: Instant, answers: u64) -> bool {
-        if answers != self.answers {
-            *self = Self { since: now, answers };
-        }
-        now - self.since >= SILENCE_MAX
-    }
-
-    fn needs_question(&self, now: Instant) -> bool {
-        now - self.since >= ASK_AFTER
-    }
 }
 
 #[cfg(test)]
@@ -175,25 +126,5 @@ mod tests {
         assert_ne!(after(7, 20), after(7, 27));
         assert_ne!(after(7, 20), after(6, 20));
         assert_eq!(after(0, 20), None);
-    }
-
-    #[test]
-    fn a_mount_asks_long_before_it_gives_up() {
-        let signal = Instant::now();
-        let mut silence = Silence::new(signal);
-        let look = |(at, answers)| {
-            let now = signal + Duration::from_secs(at);
-            !silence.is_too_long(now, answers) && silence.needs_question(now)
-        };
-        assert_eq!([(0, 7), (5, 7), (6, 8), (11, 8)].map(look), [false, true, false, true]);
-    }
-
-    #[test]
-    fn a_mount_gives_up_a_minute_after_the_last_answer() {
-        let signal = Instant::now();
-        let mut silence = Silence::new(signal);
-        let looks = [(0, 7), (59, 7), (60, 8), (119, 8), (120, 8)];
-        let look = |(at, answers)| silence.is_too_long(signal + Duration::from_secs(at), answers);
-        assert_eq!(looks.map(look), [false, false, false, false, true]);
     }
 }

@@ -52,6 +52,20 @@ fn actimeo_needs_a_time_and_a_mount_of_one_user() {
 }
 
 #[test]
+fn write_behind_is_refused_where_nothing_is_delegated() {
+    let directory = tempfile::tempdir().expect("temporary directory");
+    let with =
+        |options, status, words| refused(&["-o", options, "."], directory.path(), status, words);
+    with("write_behind,sync", 1, "needs delegations, which -o sync or -o dirsync rules out");
+    with("cache=read,write_behind", 1, "which -o cache=read rules out");
+    with("cache=none,write_behind", 1, "which -o cache=none rules out");
+    with("strictatime,write_behind", 1, "which the mode strict rules out");
+    for accepted in ["write_behind", "sync,async,cache=all,write_behind", "write_behind,ro"] {
+        with(accepted, 2, "cluster.toml");
+    }
+}
+
+#[test]
 fn an_unusable_mount_point_is_status_32() {
     let directory = tempfile::tempdir().expect("temporary directory");
     let here = directory.path();
@@ -112,7 +126,8 @@ fn released_times_and_sizes_keep_their_meaning() {
         let line = "m . --timeout X --connect-timeout X -o commit=X --own-bytes X --cache-bytes X";
         let words: Vec<_> = line.replace('X', text).split(' ').map(Into::into).collect();
         let cli = bftfs_mount::cli::parse_arguments(&words).expect("usage");
-        let times = [cli.timeout, cli.connect_timeout, cli.settle().expect("options").1.commit];
+        let commit = cli.settle().expect("options").1.commit;
+        let times = [cli.timeout.expect("it is given"), cli.connect_timeout, commit];
         assert_eq!(times.map(|time| time.as_secs()), [secs; 3]);
         assert_eq!((cli.own_bytes, cli.cache_bytes as u64), (Some(bytes), bytes));
     }

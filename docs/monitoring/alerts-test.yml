@@ -69,6 +69,22 @@ tests:
           - exp_labels: {severity: critical, instance: a, job: bftfs-mount}
             exp_annotations:
               summary: The mount at a does not answer
+  # Both mounts are connected, but the replicas order nothing for the first.
+  - interval: 1m
+    input_series:
+      - series: bftfs_ready{instance="a", job="bftfs-mount"}
+        values: 1x5
+      - series: bftfs_quorum_wait_seconds{instance="a", job="bftfs-mount"}
+        values: 0 10+60x4
+      - series: bftfs_quorum_wait_seconds{instance="c", job="bftfs-mount"}
+        values: 0x5
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: BftfsMountWithoutQuorum
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: a, job: bftfs-mount}
+            exp_annotations:
+              summary: The mount at a reaches no quorum, so its calls wait
   # Another organisation's replica dies. The cluster of c has one replica.
   - interval: 1m
     input_series:

@@ -121,11 +121,11 @@ groups:
         annotations:
           summary: The state of the replica at {{ $labels.instance }} is wrong; it has stopped
       - alert: BftfsMountWithoutQuorum
-        expr: bftfs_ready{job="bftfs-mount"} == 0
+        expr: bftfs_ready{job="bftfs-mount"} == 0 or bftfs_quorum_wait_seconds > 0
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: The mount at {{ $labels.instance }} reaches no quorum, so its calls fail
+          summary: The mount at {{ $labels.instance }} reaches no quorum, so its calls wait
       - alert: BftfsChangesLost
         expr: max_over_time(bftfs_lost_changes_total[1h]) > 0
         labels: {severity: critical}

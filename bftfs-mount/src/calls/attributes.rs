@@ -1,10 +1,11 @@
 //! Calls about attributes, extended attributes included.
 
 use bftfs_file_client::FileCall;
-use bftfs_fs::{Attributes, FileType, Ino, Operation, SetAttributes, Statistics, XattrMode};
+use bftfs_fs::{Attributes, Call, FileType, Ino, Operation, SetAttributes, Statistics, XattrMode};
 use bytes::Bytes;
 
 use super::{Requester, Volume, truncate};
+use crate::session::wire::Answer;
 use crate::session::{Completion, Error};
 
 impl Volume {
@@ -43,7 +44,11 @@ impl Volume {
     ) {
         let file = handle.and_then(|handle| self.inner.handles.get(handle).ok());
         let operation = Operation::Setattr { ino: Ino(ino), set, open: file.is_some() };
-        let Some(file) = file else { return self.ask(process, operation, call) };
+        let file = match file {
+            Some(file) => file,
+            None if set.size.is_some() => return self.ask(process, operation, call),
+            None => return self.set_attribute(process, Ino(ino), operation, call),
+        };
         let cuts =
             set.size.is_some() && !self.connection().files(|files| files.has_lost_locks(file.open));
         // If it is an ftruncate(2) after all, the program repeats it, and it is sent then.
@@ -51,6 +56,23 @@ impl Volume {
             return call.finish(Err(Error::INTR));
         }
         self.change(&file, vec![operation], cuts && file.how.synced, call);
+    }
+
+    /// Changes an attribute other than the size. Only the thread that has created the file need not
+    /// wait for the replicas: its close does. The kernel names no handle even for fchmod(2).
+    fn set_attribute<T: Answer>(
+        &self,
+        process: Requester,
+        ino: Ino,
+        operation: Operation,
+        call: Completion<T>,
+    ) {
+        let change = Call { credentials: self.credentials(process), operation };
+        let asked = match self.inner.handles.creating(process, ino) {
+            Some(open) => FileCall::Initialize { open, call: change },
+            None => FileCall::Plain(change),
+        };
+        self.session().start(asked, call, Completion::finish);
     }
 
     /// Checks whether `process` has the rights in `mask`, see [`bftfs_fs::access`].
@@ -78,7 +100,8 @@ impl Volume {
         call: Completion<()>,
     ) {
         let (name, value) = (Bytes::copy_from_slice(name), Bytes::copy_from_slice(value));
-        self.ask(process, Operation::Setxattr { ino: Ino(ino), name, value, mode }, call);
+        let ino = Ino(ino);
+        self.set_attribute(process, ino, Operation::Setxattr { ino, name, value, mode }, call);
     }
 
     /// Returns the value of an extended attribute.
@@ -131,7 +154,7 @@ impl Volume {
 
     /// Removes an extended attribute.
     pub fn removexattr(&self, process: Requester, ino: u64, name: &[u8], call: Completion<()>) {
-        let name = Bytes::copy_from_slice(name);
-        self.ask(process, Operation::Removexattr { ino: Ino(ino), name }, call);
+        let (ino, name) = (Ino(ino), Bytes::copy_from_slice(name));
+        self.set_attribute(process, ino, Operation::Removexattr { ino, name }, call);
     }
 }

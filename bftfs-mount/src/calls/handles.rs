@@ -1,6 +1,7 @@
 //! File handles: the numbers that the kernel gives back with each request on an open file.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -49,6 +50,8 @@ impl Handle {
 #[derive(Debug, Default)]
 pub(super) struct Handles {
     table: Mutex<BTreeMap<u64, Arc<Handle>>>,
+    /// For each new file, the thread that has created it and its handle, while that is open.
+    creators: Mutex<BTreeMap<Ino, (Requester, OpenId)>>,
 }
 
 impl Handles {
@@ -63,6 +66,26 @@ impl Handles {
     }
 
     pub(super) fn remove(&self, number: u64) -> Option<Arc<Handle>> {
-        self.table.lock().remove(&number)
+        let handle = self.table.lock().remove(&number)?;
+        if let Entry::Occupied(creator) = self.creators.lock().entry(handle.ino)
+            && creator.get().1 == handle.open
+        {
+            creator.remove();
+        }
+        Some(handle)
+    }
+
+    /// `process` has created a file and has this handle of it. Threads outside the mount's PID
+    /// namespace cannot be told apart, so none of them counts.
+    pub(super) fn created(&self, process: Requester, ino: Ino, number: u64) {
+        if process.pid != 0 {
+            self.creators.lock().entry(ino).or_insert((process, OpenId(number)));
+        }
+    }
+
+    /// The handle with which `process` has created a file, if that is still open.
+    pub(super) fn creating(&self, process: Requester, ino: Ino) -> Option<OpenId> {
+        let (creator, open) = *self.creators.lock().get(&ino)?;
+        (creator == process).then_some(open)
     }
 }

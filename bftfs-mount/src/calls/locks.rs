@@ -63,14 +63,13 @@ impl Volume {
         }
     }
 
-    /// A process closes a descriptor: its POSIX locks of the file are released. EIO if it was open
-    /// for writing, and changes of the file were lost that no sync through it has reported.
+    /// A process closes a descriptor: waits for the file's unsent changes, also if the process
+    /// exits, and releases its POSIX locks of the file. EIO if it was open for writing, and changes
+    /// of the file were lost that no sync through it has reported.
     pub fn flush(&self, _ino: u64, handle: u64, owner: u64, call: Completion<()>) {
         let Ok(file) = self.inner.handles.get(handle) else { return call.finish(Ok(())) };
         self.session().drain.note_thread();
-        if self.session().has_async_writes() {
-            call.delay_exit();
-        }
+        call.delay_exit();
         let flush = FileCall::Flush { open: file.open, owner };
         self.session().start_anyway(flush, |answer| call.finish(answer));
     }

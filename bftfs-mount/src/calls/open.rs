@@ -90,7 +90,7 @@ impl Volume {
             Err(Error::STALE) if !volume.attribute_cache().is_on() => {
                 volume.explain_stale(who, parent, call);
             }
-            opened => call.finish(opened),
+            opened => call.finish(opened.inspect(|opened| volume.note_creator(process, opened))),
         });
     }
 
@@ -105,10 +105,18 @@ impl Volume {
     ) {
         let who = self.credentials(process);
         let operation = Operation::Tmpfile { parent: Ino(parent), mode };
-        let error = self.naming_error();
+        let (volume, error) = (self.clone(), self.naming_error());
         self.open_by(who, operation, how, call, move |call, opened| {
-            call.finish(opened.map_err(error));
+            call.finish(opened.inspect(|it| volume.note_creator(process, it)).map_err(error));
         });
+    }
+
+    /// Without `O_EXCL`, a create may have opened what another mount has just made. The answer does
+    /// not tell, but a file that has ever changed is not new.
+    fn note_creator(&self, process: Requester, (found, handle): &(Attributes, u64)) {
+        if (found.size, found.ctime) == (0, found.btime) {
+            self.inner.handles.created(process, found.ino, *handle);
+        }
     }
 
     /// Finds out why a file was not created. Either its directory was removed, or the name is one

@@ -318,7 +318,6 @@ impl Filesystem for Fuse {
         reply: ReplyEmpty,
     ) {
         let request = &Asked::of(request, ino, Some(handle));
-        // A close waits only for appends. It releases the locks of the process, and reports losses.
         // At the end, locks cover the last pages until the session is closed.
         let call = self.closing(ino, handle, self.empty(request, Kind::Flush, reply));
         if !self.kernel.last_pages.is_ending() {

@@ -12,6 +12,7 @@ use fuser::{
 };
 
 use super::asked::Asked;
+use super::interrupts::is_repeatable;
 use super::{Fuse, GENERATION, convert, page_cache};
 use crate::calls::{Node, OpenHow, Place, Requester, Volume};
 use crate::session::{Completion, Error};
@@ -110,7 +111,7 @@ impl Fuse {
         if !self.volume.ids().has(who.uid, who.gid) && !is_for_anybody(kind) {
             call.refuse(Error::ACCESS);
         }
-        self.volume.begin(who, call)
+        self.volume.begin(who, self.heeding_unseen(request, is_repeatable(kind), call))
     }
 
     pub(super) fn entry(

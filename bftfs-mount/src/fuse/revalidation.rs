@@ -234,6 +234,7 @@ impl Fuse {
         let call = self
             .call(request, Kind::Open, reply)
             .if_killed(move |(_, handle)| volume.release(handle));
+        let call = self.heeding_unseen(request, !how.truncate, call);
         let volume = self.volume.clone();
         let open = move |call| volume.open_as(who, number(node), how, call, |opened| opened);
         if !self.volume.attribute_cache().is_on() {
@@ -289,7 +290,8 @@ impl Fuse {
     ) {
         let how = ReadHow { is_for_pages, keeps_atime: convert::keeps_atime(flags) };
         let (cache, ino) = (self.volume.attribute_cache(), Ino(node.0));
-        let call = self.data(request, Kind::Read, reply);
+        let call =
+            self.heeding_unseen(request, !is_for_pages, self.data(request, Kind::Read, reply));
         if !is_for_pages && !convert::is_direct(flags) {
             if let Some(contents) = cache.contents(ino) {
                 return call.finish(Ok(part(&contents, offset, length)));

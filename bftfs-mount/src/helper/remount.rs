@@ -150,6 +150,7 @@ macro_rules! fields {
 fn settings(mut cli: Cli) -> Result<BTreeMap<&'static str, String>> {
     let (mode, mut options, further) = cli.settle_all()?;
     options.cache.get_or_insert_default();
+    cli.timeout = cli.request_timeout(&further);
     for file in [&mut cli.cluster, &mut cli.cert, &mut cli.key] {
         *file = absolute(&file)?;
     }
@@ -162,7 +163,7 @@ fn settings(mut cli: Cli) -> Result<BTreeMap<&'static str, String>> {
         renewal stats_socket http rescue_dir log; mode options daemon check background mountpoint));
     all.extend(fields!(MountOptions = options, allow_other default_permissions diratime page_cache
         cache sync commit fsname subtype; read_only dev suid exec symfollow rdirplus mode));
-    all.extend(fields!(FurtherOptions = further, actimeo async_append async_write compress
-        log_errors snapdir snapshot restored fingerprint labels;));
+    all.extend(fields!(FurtherOptions = further, actimeo write_behind async_append async_write
+        compress log_errors snapdir snapshot restored fingerprint labels; soft));
     Ok(all)
 }

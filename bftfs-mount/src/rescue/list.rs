@@ -70,7 +70,9 @@ pub(super) fn changes(rescue: &Rescue, mountpoint: &Path) -> String {
         "Lost changes in the directory {} (inode {top}) of {mountpoint:?}.\n\
          Paths begin in that directory. A change shows the paths at its time.\n\
          A saved file has its last path.\n\
-         If only the answer of the replicas was lost, they have the first changes.\n\n\
+         If only the answer of the replicas was lost, they have the first changes.\n\
+         Others may have changed these files since: compare each before you copy it back.\n\
+         The log of the mount has the cause of the loss.\n\n\
          Changes:\n{}",
         quoted(name),
         lines.concat()
@@ -193,6 +195,8 @@ fn arguments(path: &dyn Fn(Ino, Option<&[u8]>) -> String, operation: &Operation)
         | O::SetCapacity { .. }
         | O::ReportDisk { .. }
         | O::Log { .. }
+        | O::LaneLog { .. }
+        | O::IfUnchanged { .. }
         | O::Holds { .. }
         | O::ReclaimGrant { .. }
         | O::Reclaim { .. }

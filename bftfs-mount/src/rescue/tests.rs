@@ -65,7 +65,13 @@ impl Holder {
         service.genesis(&mut tree);
         service.begin_at_level(&mut tree, LEVEL);
         let (commit_nanos, patience_nanos, bytes_max) = (1 << 40, 1 << 40, 1 << 30);
-        let settings = BehindSettings { delegates: true, commit_nanos, patience_nanos, bytes_max };
+        let settings = BehindSettings {
+            write_behind: true,
+            delegates: true,
+            commit_nanos,
+            patience_nanos,
+            bytes_max,
+        };
         let replicas = Replicas { service, tree, outputs: VecDeque::new() };
         let host = ClientHost::new(replicas, FileClient::new(settings), u64::MAX);
         let mut holder = Self { host, top: ROOT };

@@ -230,10 +230,9 @@ impl<T> Caller<T> {
 }
 
 impl<T> Watched for Caller<T> {
-    fn kill(&self, withdraw: &dyn Fn(u64)) {
+    fn end(&self, error: Error, withdraw: &dyn Fn(u64)) {
         // It may have been answered in this moment.
-        let _answered =
-            self.answer(Err(Error::INTR), |ticket| ticket.into_iter().for_each(withdraw));
+        let _answered = self.answer(Err(error), |ticket| ticket.into_iter().for_each(withdraw));
     }
 
     fn is_interruptible(&self) -> bool {
@@ -289,7 +288,7 @@ mod tests {
             .afterwards(move || afterwards.send(Ok(0)).expect("waits"));
         let caller = call.watched().upgrade().expect("unanswered");
         assert!(caller.sent(5));
-        caller.kill(&move |ticket| withdrawn.send(Ok(ticket)).expect("waits"));
+        caller.end(Error::INTR, &move |ticket| withdrawn.send(Ok(ticket)).expect("waits"));
         assert!(!caller.sent(6), "nobody waits for it");
         call.finish(Ok(7));
         assert_eq!(done.iter().collect::<Vec<_>>(), [Ok(5), Err(Error::INTR), Ok(7), Ok(0)]);

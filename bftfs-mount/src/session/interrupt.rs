@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 
 use super::timer::Action;
 
-/// Ends a wait for a lock. Clones share everything.
+/// Ends a wait for a lock, or the call of a thread that cannot be watched. Clones share everything.
 #[derive(Clone, Default)]
 pub struct Interrupt {
     state: Arc<Mutex<State>>,

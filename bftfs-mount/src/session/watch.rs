@@ -8,16 +8,20 @@
 //! The kernel's interrupts do not tell a signal that ends a process from one with a handler, so
 //! threads are looked up in `/proc`. The more calls wait, the less often each thread is looked at,
 //! so the load does not grow with their number.
+//!
+//! umount(8) calls statfs(2) before it unmounts, and goes on if that fails. So its calls are the
+//! only ones that do not wait for a quorum that is known to be missing.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::fs;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
 
-use super::Connection;
 use super::signals::{Ending, ending};
 use super::timer::{Ticket, Timer};
+use super::{Connection, Error};
 
 /// The age at which a call is late. Most are answered earlier, and their threads are never looked
 /// at.
@@ -29,9 +33,9 @@ const PAUSE_EACH: Duration = Duration::from_millis(2);
 
 /// A call that may end early. It is answered when the last strong reference is gone.
 pub(super) trait Watched: Send + Sync {
-    /// Answers with EINTR, unless the call was answered. Its request is withdrawn first: the
+    /// Answers with `error`, unless the call was answered. Its request is withdrawn first: the
     /// release of the process's locks follows the answer.
-    fn kill(&self, withdraw: &dyn Fn(u64));
+    fn end(&self, error: Error, withdraw: &dyn Fn(u64));
 
     /// Whether it ends in another way when its thread does.
     fn is_interruptible(&self) -> bool;
@@ -127,6 +131,17 @@ impl ThreadWatch {
         }
     }
 
+    /// Ends `call` with EINTR after `pause`, unless it is answered by then.
+    pub(super) fn end_after(self: &Arc<Self>, pause: Duration, call: Weak<dyn Watched>) {
+        self.timer.later(self, pause, move |this| {
+            call.upgrade().inspect(|call| this.end(&**call, Error::INTR));
+        });
+    }
+
+    fn end(&self, call: &dyn Watched, error: Error) {
+        call.end(error, &|ticket| self.connection.withdraw(ticket));
+    }
+
     /// Plans a look at the late calls after `pause`, unless there is an earlier one.
     fn look_within(self: &Arc<Self>, table: &mut Table, pause: Duration) {
         let due = Instant::now() + pause;
@@ -142,13 +157,19 @@ impl ThreadWatch {
         let late = table.late();
         drop(table);
         // Without the lock: files in `/proc` are read, and calls are answered.
-        let mut threads: BTreeMap<u32, Option<Ending>> = BTreeMap::new();
+        let lacks_quorum = !late.is_empty() && self.connection.quorum_wait().is_some();
+        let mut threads = BTreeMap::new();
         for Waiting { thread, call, .. } in late {
-            if let Some(how) = *threads.entry(thread).or_insert_with(|| ending(thread))
-                && let Some(call) = call.upgrade()
-                && (how == Ending::Signal || !call.delays_exit())
-            {
-                call.kill(&|ticket| self.connection.withdraw(ticket));
+            let look = || (ending(thread), lacks_quorum && is_umount(thread));
+            let (seen, Some(call)) = (*threads.entry(thread).or_insert_with(look), call.upgrade())
+            else {
+                continue;
+            };
+            match seen {
+                (Some(Ending::Exit), _) if call.delays_exit() => {}
+                (Some(_), _) => self.end(&*call, Error::INTR),
+                (None, true) => self.end(&*call, Error::TIMEDOUT),
+                (None, false) => {}
             }
         }
         let mut table = self.lock();
@@ -156,4 +177,10 @@ impl ThreadWatch {
             self.look_within(&mut table, pause);
         }
     }
+}
+
+/// Whether a thread is of umount(8) or one of its helpers.
+fn is_umount(thread: u32) -> bool {
+    let name = fs::read(format!("/proc/{thread}/comm")).unwrap_or_default();
+    name == b"umount\n" || name.starts_with(b"umount.")
 }

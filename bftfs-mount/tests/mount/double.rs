@@ -264,7 +264,7 @@ impl Shared {
         }
         if id == SessionId(LOST) {
             drop(state);
-            self.tell(id, &ClientEvent::SessionLost);
+            self.tell(id, &ClientEvent::SessionLost { is_settled: false });
             session.store(self.new_session(), Ordering::SeqCst);
             return Err(Failure::SessionLost);
         }

@@ -1,8 +1,9 @@
 //! Processes that are killed while the replicas do not answer.
 
 use std::fs::{self, File};
-use std::io::Read as _;
-use std::os::unix::fs::FileExt as _;
+use std::io::{Read as _, Write as _};
+use std::os::unix::fs::{FileExt as _, symlink};
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc;
 use std::thread;
@@ -150,4 +151,58 @@ fn a_killed_process_with_locks_ends_without_answers(setting: Setting) {
     assert!(start.elapsed() < bound(SOON), "{:?}", start.elapsed());
     drop(silence);
     assert_eq!(other.ask("wait 3 w 0 0"), "ok", "its locks were released");
+}
+
+#[test]
+fn a_process_that_exits_waits_for_its_writes_and_one_that_is_killed_does_not() {
+    need_fuse!();
+    let double = Double::default();
+    let (mount, behind) = Mounted::by_default(&double);
+    let [mut exits, mut killed] = ["a", "b"].map(|name| {
+        // Unlike cat(1), it does not close its output before it exits.
+        let mut sh = Command::new("sh");
+        sh.args(["-c", "read line; printf $line; read line; exit 0"]).stdin(Stdio::piped());
+        let file = File::create(mount.at(&format!("new/{name}"))).expect("create");
+        sh.stdout(file).spawn().expect("sh runs")
+    });
+    for child in [&exits, &killed] {
+        child.stdin.as_ref().expect("a pipe").write_all(b"text\n").expect("it reads");
+    }
+    eventually("both have written", || behind.status().unsent == 2);
+    let silence = Silence::of(&double);
+    drop(exits.stdin.take());
+    eventually("it sends its write", || double.has_held());
+    // Its close is the later one, so the mount has looked at both when this ends.
+    send(&killed, Signal::KILL);
+    assert!(gone(&mut killed));
+    assert!(exits.try_wait().expect("it is ours").is_none(), "the replicas lack its write");
+    drop(silence);
+    assert!(exits.wait().expect("it is ours").success());
+    let there = Mounted::new(&double, Mode::Relatime);
+    assert_eq!(["new/a", "new/b"].map(|it| fs::read(there.at(it)).expect("read")), [b"text"; 2]);
+}
+
+#[test]
+fn without_a_quorum_only_the_calls_of_umount_fail() {
+    need_fuse!();
+    let double = Double::default();
+    let mount = Mounted::new(&double, Mode::Relatime);
+    let directory = tempfile::tempdir().expect("a directory");
+    let umount = directory.path().join("umount");
+    symlink("/usr/bin/stat", &umount).expect("symlink");
+    mount.behind.watch_quorum();
+    let silence = Silence::of(&double);
+    let statfs = |program: &Path| {
+        let mut command = Command::new(program);
+        command.arg("-f").arg(mount.path()).env("LC_ALL", "C").stdout(Stdio::null());
+        command.stderr(Stdio::piped()).spawn().expect("stat runs")
+    };
+    let mut other = statfs("stat".as_ref());
+    let said = statfs(&umount).wait_with_output().expect("it is ours").stderr;
+    assert!(String::from_utf8_lossy(&said).contains("timed out"), "{said:?}");
+    assert!(mount.behind.quorum_wait().is_some());
+    assert!(other.try_wait().expect("it is ours").is_none());
+    drop(silence);
+    assert!(other.wait().expect("it is ours").success());
+    eventually("a quorum answers", || mount.behind.quorum_wait().is_none());
 }

@@ -17,7 +17,7 @@ use crate::syncs::{CHANGES, open};
 
 const EIO: &str = "error 5";
 
-/// A mount with the file `new/f`, which the replicas have.
+/// A mount with `-o write_behind` and the file `new/f`, which the replicas have.
 struct Holder {
     double: Double,
     mount: Mounted,
@@ -28,7 +28,7 @@ struct Holder {
 impl Holder {
     fn new() -> Option<(Self, File)> {
         let double = has_fuse().then(Double::default)?;
-        let (mount, behind) = Mounted::by_default(&double);
+        let (mount, behind) = Mounted::writing_behind(&double);
         let directory = Ino(fs::metadata(mount.at("new")).expect("stat").ino());
         let file = open(&mount.at("new/f"), OFlags::empty());
         file.write_all_at(b"....", 0).and_then(|()| file.sync_all()).expect("write");

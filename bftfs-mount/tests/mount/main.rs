@@ -21,6 +21,7 @@ mod others;
 mod page_cache;
 mod races;
 mod ranges;
+mod returned;
 mod rights;
 mod script;
 mod setting;

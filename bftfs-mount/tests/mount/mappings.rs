@@ -200,7 +200,7 @@ fn a_mapping_writes_again_what_failed_or_was_lost_and_nothing_else() {
     need_fuse!();
     for (name, error) in [("new/f", Errno::IO), ("f", Errno::TIMEDOUT)] {
         let double = Double::default();
-        let (here, _) = Mounted::by_default(&double);
+        let (here, _) = Mounted::writing_behind(&double);
         let there = Mounted::new(&double, Mode::Relatime);
         let directory = Ino(fs::metadata(here.at("new")).expect("stat").ino());
         fs::write(here.at(name), b"...").expect("write");

@@ -69,12 +69,17 @@ macro_rules! need_fuse {
 
 pub(crate) use need_fuse;
 
-/// A new session of `double`. It writes behind if it has a time after which it sends changes.
-fn connect(double: &Double, commit_nanos: Option<u64>) -> (Connection, Session) {
+/// A new session of `double`. It delegates if it has a time after which it sends changes.
+fn connect(
+    double: &Double,
+    commit_nanos: Option<u64>,
+    write_behind: bool,
+) -> (Connection, Session) {
     let double = double.clone();
     let replicas = double.session();
     let settings = BehindSettings {
         delegates: commit_nanos.is_some(),
+        write_behind,
         commit_nanos: commit_nanos.unwrap_or(DAY_NANOS),
         patience_nanos: DAY_NANOS,
         bytes_max: 1 << 30,
@@ -106,35 +111,43 @@ impl Mounted {
 
     /// The same with more mount options.
     pub(crate) fn with_option(double: &Double, mode: Mode, option: &str) -> Self {
-        let (setting, options) = (double.setting, ["dev", "suid", option]);
+        let (setting, options) = (double.setting, ["dev", "suid", option, double.setting.option()]);
         if setting == Setting::Uncached {
-            return Self::serve(double, mode, &[&options[..], &["cache=none"]].concat(), None);
+            return Self::serve(double, mode, &options, None);
         }
-        let more = if setting == Setting::PageCache { "page_cache" } else { "" };
-        let options = [&options[..], &[more]].concat();
         let mut mount = Self::serve(double, setting.mode(mode), &options, Some(SECOND_NANOS));
         mount.path.push(WORK);
-        let made = if matches!(setting, Setting::New | Setting::PageCache) {
-            make_work(&mount.behind)
-        } else {
-            let (earlier, _) = connect(double, Some(SECOND_NANOS));
+        let made = if setting.is_existing() {
+            let (earlier, _) = connect(double, Some(SECOND_NANOS), false);
             let made = make_work(&earlier);
             assert!(earlier.leave(LEAVING));
             made.inspect(|work| mount.ask_for(*work));
             mount.existing = made.map(|work| (work, AtomicU32::new(0)));
             made
+        } else {
+            make_work(&mount.behind)
         };
         assert!(
             made.is_none_or(|work| mount.behind.files(|files| files.owns(work))),
-            "the first mount writes behind"
+            "the first mount has the delegation"
         );
         mount
     }
 
-    /// A mount with the default options: it caches and writes behind. It has a delegated directory
-    /// `new`. Time alone sends no change, so a test can tell what a call has sent.
+    /// A mount with the default options. It has a delegated directory `new`. Time alone sends no
+    /// change, so a test can tell what a call has sent.
     pub(crate) fn by_default(double: &Double) -> (Self, Connection) {
-        let mount = Self::serve(double, Mode::Relatime, &[], Some(DAY_NANOS));
+        Self::delegating(double, "")
+    }
+
+    /// The same with `-o write_behind`, so that the end of a delegation loses changes.
+    pub(crate) fn writing_behind(double: &Double) -> (Self, Connection) {
+        Self::delegating(double, "write_behind")
+    }
+
+    /// The same with any mount option.
+    pub(crate) fn delegating(double: &Double, option: &str) -> (Self, Connection) {
+        let mount = Self::serve(double, Mode::Relatime, &[option], Some(DAY_NANOS));
         std::fs::create_dir(mount.at("new")).expect("mkdir");
         let behind = mount.behind.clone();
         assert_eq!(behind.status().delegations, 1);
@@ -145,9 +158,10 @@ impl Mounted {
         let options: Vec<_> = options.iter().flat_map(|option| option.split(',')).collect();
         let seconds = options.iter().find_map(|option| option.strip_prefix("actimeo="));
         let actimeo = Duration::from_secs_f64(seconds.unwrap_or("0").parse().expect("seconds"));
+        let write_behind = options.contains(&"write_behind");
         let options =
             MountOptions::parse([&["allow_other"], &options[..]].concat()).expect("options");
-        let (behind, replicas) = connect(double, commit_nanos);
+        let (behind, replicas) = connect(double, commit_nanos, write_behind);
         let volume =
             Volume::with_actimeo(behind.clone(), options.policy(mode), actimeo, KEPT_BYTES);
         let (point, stats) = (tempfile::tempdir().expect("a directory"), Arc::<Stats>::default());

@@ -16,12 +16,31 @@ pub(crate) enum Setting {
     Existing,
     /// As [`Self::New`], with `-o page_cache`.
     PageCache,
+    /// As [`Self::New`], with `-o write_behind`.
+    NewBehind,
+    /// As [`Self::Existing`], with `-o write_behind`.
+    ExistingBehind,
 }
 
 impl Setting {
     /// A new cluster.
     pub(crate) fn double(self) -> Double {
         Double::default().in_setting(self)
+    }
+
+    /// The mount option that it adds to the defaults.
+    pub(crate) fn option(self) -> &'static str {
+        match self {
+            Self::Uncached => "cache=none",
+            Self::New | Self::Existing => "",
+            Self::PageCache => "page_cache",
+            Self::NewBehind | Self::ExistingBehind => "write_behind",
+        }
+    }
+
+    /// Whether an earlier mount has made the directory.
+    pub(crate) fn is_existing(self) -> bool {
+        matches!(self, Self::Existing | Self::ExistingBehind)
     }
 
     /// The mode of a mount for which a test has chosen this one.
@@ -76,6 +95,16 @@ macro_rules! in_every_setting {
             #[test]
             fn page_cache() {
                 run(Setting::PageCache);
+            }
+
+            #[test]
+            fn new_directory_with_write_behind() {
+                run(Setting::NewBehind);
+            }
+
+            #[test]
+            fn existing_directory_with_write_behind() {
+                run(Setting::ExistingBehind);
             }
         })*
     };

@@ -97,6 +97,7 @@ fn open(lost_after: u64) -> (Volume, u64, u64) {
     let (commit_nanos, bytes_max) = (1 << 50, u64::MAX);
     let settings = BehindSettings {
         delegates: true,
+        write_behind: true,
         commit_nanos,
         bytes_max,
         ..BehindSettings::direct(commit_nanos)

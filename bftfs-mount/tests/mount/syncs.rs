@@ -1,4 +1,4 @@
-//! Calls that promise that the replicas have a change, on a mount that writes behind.
+//! Calls that promise that the replicas have a change, on a mount with a delegation.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::IoSlice;
@@ -44,7 +44,7 @@ pub(crate) const CHANGES: [Change; 5] = [
 #[test]
 fn synchronous_changes_are_at_the_replicas_when_they_return() {
     need_fuse!();
-    let (mount, behind) = Mounted::by_default(&Double::default());
+    let (mount, behind) = Mounted::writing_behind(&Double::default());
     for name in ["f", "new/f"] {
         for flags in [OFlags::empty(), O_DSYNC, OFlags::SYNC, O_DSYNC | OFlags::DIRECT] {
             let file = open(&mount.at(name), flags);
@@ -82,7 +82,7 @@ fn a_synchronous_write_fails_if_the_replicas_refuse_it() {
     let ways = [(O_DSYNC, ReadWriteFlags::empty()), (OFlags::empty(), ReadWriteFlags::DSYNC)];
     for (of_file, of_write) in ways {
         let double = Double::default();
-        let (mount, behind) = Mounted::by_default(&double);
+        let (mount, behind) = Mounted::writing_behind(&double);
         let file = open(&mount.at("new/f"), of_file);
         let directory = Ino(fs::metadata(mount.at("new")).expect("stat").ino());
         file.sync_all().expect("nothing is lost");
@@ -104,7 +104,7 @@ fn every_kind_of_sync_fails_if_the_replicas_refuse_what_it_sends() {
     let eio = Errno::IO.raw_os_error();
     for sync in ["fsync", "fdatasync", "msync", "directory", "mount point"] {
         let double = Double::default();
-        let (mount, behind) = Mounted::by_default(&double);
+        let (mount, behind) = Mounted::writing_behind(&double);
         let file = File::create(mount.at("new/f")).expect("create");
         file.write_all_at(b"old", 0).expect("write");
         let mut program = Locker::with(&mount.at("new/f"));
@@ -149,7 +149,7 @@ fn a_sync_survives_an_outage() {
 fn each_open_file_is_told_of_a_loss_once_whoever_closes_the_file() {
     need_fuse!();
     let double = Double::default();
-    let (mount, _) = Mounted::by_default(&double);
+    let (mount, _) = Mounted::writing_behind(&double);
     let path = mount.at("new/f");
     let writers = [(); 2].map(|()| open(&path, OFlags::empty()));
     let (mut closer, reader) = (Locker::with(&path), File::open(&path).expect("open"));
@@ -169,7 +169,7 @@ fn each_open_file_is_told_of_a_loss_once_whoever_closes_the_file() {
 fn a_synchronous_write_fails_if_changes_of_other_files_are_lost_while_it_waits() {
     need_fuse!();
     let double = Double::default();
-    let (mount, _) = Mounted::by_default(&double);
+    let (mount, _) = Mounted::writing_behind(&double);
     let journal = open(&mount.at("journal"), OFlags::SYNC);
     let data = open(&mount.at("new/f"), OFlags::empty());
     let directory = Ino(fs::metadata(mount.at("new")).expect("stat").ino());

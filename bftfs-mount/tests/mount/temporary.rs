@@ -83,7 +83,7 @@ fn a_temporary_file_that_got_a_name_is_like_any_other(setting: Setting) {
 fn a_temporary_file_whose_name_is_lost_is_freed() {
     need_fuse!();
     let double = Double::default();
-    let (mount, _) = Mounted::by_default(&double);
+    let (mount, _) = Mounted::writing_behind(&double);
     let directory = mount.at("new");
     let free = || statvfs(mount.path()).expect("statvfs").f_ffree;
     let (before, top) = (free(), fs::metadata(&directory).expect("stat").ino());
@@ -115,7 +115,7 @@ fn a_published_file_that_is_opened_just_after_its_close_is_kept() {
 
 /// Publishes a file in a delegation, and opens it again while its release is in the log.
 fn reopened(double: &Double, is_name_sent: bool) -> (Mounted, u64, File) {
-    let (mount, behind) = Mounted::by_default(double);
+    let (mount, behind) = Mounted::writing_behind(double);
     let top = fs::metadata(mount.at("new")).expect("stat").ino();
     let file = temporary(&mount.at("new"), OFlags::empty()).expect("open");
     file.write_all_at(b"text", 0).expect("write");

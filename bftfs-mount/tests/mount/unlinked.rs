@@ -188,7 +188,7 @@ pub(crate) fn outlives_its_removal(double: &Double, mount: &Mounted, name: &str,
 fn an_open_file_whose_unlink_was_lost_is_kept_when_another_mount_unlinks_it() {
     need_fuse!();
     let double = Double::default();
-    let (mount, _) = Mounted::by_default(&double);
+    let (mount, _) = Mounted::writing_behind(&double);
     let top = Ino(fs::metadata(mount.at("new")).expect("stat").ino());
     fs::write(mount.at("new/f"), b"text").expect("write");
     let open = File::open(mount.at("new/f")).expect("open");

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use bftfs_fs::{Call, Ino, Operation, Response, SetAttributes, Sought, access};
 use bftfs_mount::calls::{OpenHow, Policy, Requester, Volume, WriteTo};
-use bftfs_mount::session::{Completion, Error, Mode};
+use bftfs_mount::session::{Completion, Error, Interrupt, Mode};
 use bftfs_proto::client::{ClientEvent, Failure, How};
 use bytes::Bytes;
 
@@ -611,6 +611,23 @@ fn only_requests_of_killed_calls_are_withdrawn() {
     held.hold(false);
     (0..2).for_each(|_| held.execute());
     assert!(wait(&answers[1]).is_ok());
+}
+
+#[test]
+fn the_call_of_a_thread_that_cannot_be_seen_ends_only_after_a_signal() {
+    let (held, volume) = Held::new();
+    held.hold(true);
+    let [(_, calm), (signal, signalled)] = [(); 2].map(|()| {
+        let (signal, (then, answer)) = (Interrupt::default(), slot());
+        volume.session().end_after(&signal, Duration::ZERO, &then);
+        volume.statfs(ROOT, then);
+        (signal, answer)
+    });
+    signal.raise();
+    assert_eq!(wait(&signalled).map(drop), Err(Error::INTR));
+    assert_eq!(held.queue.lock().expect("lock").withdrawn, [2]);
+    held.execute();
+    assert!(wait(&calm).is_ok());
 }
 
 #[test]
