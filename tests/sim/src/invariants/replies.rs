@@ -58,7 +58,8 @@ impl RunHistory {
         replay: &Replay<S>,
     ) -> Result<(), Violation> {
         let ends: BTreeMap<Digest, Seq> = histories(decided).zip((1..).map(Seq)).collect();
-        // These complete nothing: the client has the read ordered.
+        // These complete nothing: the client has the read ordered. Not so the empty read, which
+        // asks for the record of an expired session.
         let refusals = [Answer::NotRead, Answer::NoSession].map(|answer| answer.digest(cluster));
         let mut answers = BTreeMap::new();
         for (id, said @ Said { client, tag, basis, digest, known, .. }) in &self.replies.said {
@@ -70,10 +71,10 @@ impl RunHistory {
                 Phase::Decided | Phase::Accepted(_) | Phase::Prepared(_) => continue,
             };
             let is_true = if let Tag::Read(session, _) = *tag {
-                let mut arrivals =
-                    self.replies.reads.get(&(*id, *client, *tag)).into_iter().flatten();
-                refusals.contains(digest)
-                    || arrivals.any(|(operation, known)| {
+                let arrivals = self.replies.reads.get(&(*id, *client, *tag));
+                let is_inquiry = arrivals.is_some_and(|all| all.iter().all(|it| it.0.is_empty()));
+                refusals.contains(digest) && !is_inquiry
+                    || arrivals.into_iter().flatten().any(|(operation, known)| {
                         let (seq, reader) = (named.unwrap_or(*known), (*client, session));
                         let answer = answers.entry((seq, reader, operation));
                         *answer.or_insert_with(|| replay.read(seq, reader, operation))

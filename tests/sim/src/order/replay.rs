@@ -6,12 +6,15 @@
 
 use std::collections::BTreeMap;
 
-use bftfs_proto::config::{CLIENT_SESSIONS_MAX, Cluster, PIPELINE_BATCHES};
+use bftfs_proto::config::{
+    CLIENT_SESSIONS_MAX, Cluster, PIPELINE_BATCHES, RESULT_CACHED_BYTES_MAX,
+};
+use bftfs_proto::expired::LastRequest;
 use bftfs_proto::level::{LEVEL_MIN, first_level};
 use bftfs_proto::message::{Answer, Batch, Body, Request, Tag};
 use bftfs_proto::service::{Context, Keys, Reading, Service};
 use bftfs_proto::types::{ClientId, Object, Seq, SessionId, SlotIndex, Wall};
-use bftfs_proto::{Digest, Tree};
+use bftfs_proto::{Digest, Tree, codec};
 use bytes::Bytes;
 
 use super::{Order, State, Step};
@@ -21,6 +24,11 @@ const STEP_NANOS: u64 = 1_000_000_000;
 /// From level 2 on, an opening above this number may skip only so many.
 const FREE_NUMBER_MAX: u64 = 1 << 63;
 const SKIPPED_NUMBERS_MAX: u64 = 1 << 16;
+/// From this level on, a session that expires leaves a record.
+const RECORDS_LEVEL: u32 = 6;
+/// The records of each client, and the bytes of a result in one.
+const RECORDS_MAX: usize = 64;
+const RECORDED_BYTES_MAX: usize = 256;
 
 #[derive(Debug)]
 struct Session {
@@ -29,6 +37,17 @@ struct Session {
     /// When it was last used, by the sessions' clock.
     active: u64,
     last: BTreeMap<SlotIndex, u64>,
+    /// The result of the last operation of each slot, unless that was too large to be kept.
+    results: BTreeMap<SlotIndex, Option<Bytes>>,
+}
+
+/// What an expired session has left.
+#[derive(Debug)]
+struct Record {
+    session: SessionId,
+    requests: Vec<LastRequest>,
+    /// The batch that has removed it.
+    removed: Option<Seq>,
 }
 
 /// A server that is given the decided batches.
@@ -54,6 +73,8 @@ pub(crate) struct Replay<S> {
     answers: BTreeMap<(ClientId, Tag), Vec<(Seq, Digest)>>,
     /// Sessions are numbered from 1, so 0 is closed from the beginning.
     closed: BTreeMap<SessionId, Seq>,
+    /// Oldest first.
+    records: BTreeMap<ClientId, Vec<Record>>,
 }
 
 impl<S: Service> Replay<S> {
@@ -80,6 +101,7 @@ impl<S: Service> Replay<S> {
             states: vec![first],
             answers: BTreeMap::new(),
             closed: [(SessionId(0), Seq(0))].into(),
+            records: BTreeMap::new(),
         }
     }
 
@@ -128,6 +150,9 @@ impl<S: Service> Replay<S> {
         (client, session): (ClientId, SessionId),
         operation: &Bytes,
     ) -> Option<Digest> {
+        if operation.is_empty() {
+            return Some(self.record(seq, client, session)?.digest(&self.cluster.id));
+        }
         let State { tree, time } = self.states.get(usize::try_from(seq.0).ok()?)?;
         tree.objects();
         let context = Context { client, session, time: *time, seq };
@@ -136,6 +161,42 @@ impl<S: Service> Replay<S> {
         objects.sort_unstable();
         objects.dedup();
         Some(Answer::Read(result, version, objects).digest(&self.cluster.id))
+    }
+
+    /// The answer to an empty read. There is none before its session has ended.
+    fn record(&self, seq: Seq, client: ClientId, session: SessionId) -> Option<Answer> {
+        self.closed.get(&session).filter(|at| **at <= seq)?;
+        let mut records = self.records.get(&client).into_iter().flatten();
+        let found =
+            records.find(|it| it.session == session && it.removed.is_none_or(|at| seq < at));
+        let encoded = found.map(|record| Bytes::from(codec::encode(&record.requests)));
+        Some(encoded.map_or(Answer::NoSession, |record| Answer::Result(record.into())))
+    }
+
+    /// Keeps the last requests of a session, except those known to have had no lasting effect.
+    fn leave_record(&mut self, id: SessionId) {
+        let Session { client, last, results, .. } = &self.sessions[&id];
+        if client.as_replica().is_some() || self.service.level(&self.tree) < RECORDS_LEVEL {
+            return;
+        }
+        let lasts = |result: &Bytes| self.service.is_lasting(result);
+        let lasting = results.iter().filter(|(_, result)| result.as_ref().is_none_or(lasts));
+        let requests = lasting.map(|(slot, result)| LastRequest {
+            slot: *slot,
+            number: last[slot],
+            result: result.clone().filter(|result| result.len() <= RECORDED_BYTES_MAX),
+        });
+        let (client, record) =
+            (*client, Record { session: id, requests: requests.collect(), removed: None });
+        self.records.entry(client).or_default().push(record);
+        self.remove_records(client, RECORDS_MAX);
+    }
+
+    /// Leaves so many of the newest.
+    fn remove_records(&mut self, client: ClientId, kept: usize) {
+        for record in self.records.get_mut(&client).into_iter().flatten().rev().skip(kept) {
+            record.removed.get_or_insert(self.seq);
+        }
     }
 
     /// Closes sessions that were unused for too long, checked ninety times in that period. While
@@ -148,7 +209,10 @@ impl<S: Service> Replay<S> {
         self.order.leap = self.order.leap.max(ahead - self.least);
         let (clock, stride) = (self.clock, patience / 90);
         if before / stride != clock / stride {
-            self.close_all(|session| clock - session.active > patience, time);
+            for id in self.sessions_with(|session| clock - session.active > patience) {
+                self.leave_record(id);
+                self.close(id, time);
+            }
         }
     }
 
@@ -177,7 +241,12 @@ impl<S: Service> Replay<S> {
             self.close(id, time);
             return Some(Answer::Closed);
         };
-        Some(self.operate(Context { client, session: id, time, seq: self.seq }, operation))
+        let answer = self.operate(Context { client, session: id, time, seq: self.seq }, operation);
+        if let (Some(session), Answer::Result(result)) = (self.sessions.get_mut(&id), &answer) {
+            let is_kept = answer.bytes() <= RESULT_CACHED_BYTES_MAX;
+            session.results.insert(slot, is_kept.then(|| result.to_bytes()));
+        }
+        Some(answer)
     }
 
     fn operate(&mut self, context: Context, operation: &Bytes) -> Answer {
@@ -221,7 +290,8 @@ impl<S: Service> Replay<S> {
             return Some(Answer::TooManySessions);
         }
         self.order.opened += 1;
-        let session = Session { client, nonce, active: self.clock, last: BTreeMap::new() };
+        let (last, results) = Default::default();
+        let session = Session { client, nonce, active: self.clock, last, results };
         self.sessions.insert(SessionId(self.order.opened), session);
         Some(Answer::Opened(SessionId(self.order.opened)))
     }
@@ -238,16 +308,16 @@ impl<S: Service> Replay<S> {
     }
 
     fn end_key(&mut self, client: ClientId, time: Wall) {
-        self.close_all(|session| session.client == client, time);
+        let ended = self.sessions_with(|session| session.client == client);
+        ended.into_iter().for_each(|id| self.close(id, time));
+        self.remove_records(client, 0);
         if self.last_opening(client) > FREE_NUMBER_MAX {
             self.openings.entry(client).or_default().push((self.seq, FREE_NUMBER_MAX));
         }
     }
 
-    fn close_all(&mut self, ends: impl Fn(&Session) -> bool, time: Wall) {
-        let ended = self.sessions.iter().filter(|(_, session)| ends(session));
-        let ended: Vec<SessionId> = ended.map(|(id, _)| *id).collect();
-        ended.into_iter().for_each(|id| self.close(id, time));
+    fn sessions_with(&self, holds: impl Fn(&Session) -> bool) -> Vec<SessionId> {
+        self.sessions.iter().filter(|(_, session)| holds(session)).map(|(id, _)| *id).collect()
     }
 
     fn close(&mut self, id: SessionId, time: Wall) {
