@@ -103,6 +103,16 @@ branches! {
     AppendedAtOnce "appended-at-once" "A write to an undelegated file takes no time.",
     AppendLost "append-lost" "A logger's file lacks records that were acknowledged.",
     WrittenAtOnce "written-at-once" "A write anywhere in a new, undelegated file takes no time.",
+    SentAgain "sent-again" "A change that was unsent when its session ended is in the cluster.",
+    AnsweredByRecord "answered-by-record" "A call whose reply was lost succeeds after that end.",
+    OutlastedSleep "outlasted-sleep" "A change is in the cluster after a long sleep of its mount.",
+    OutlivedMount "outlived-mount" "A write of a mount that has died is in the cluster.",
+    LostWithMount "lost-with-mount" "A write to an open file is lost with its mount.",
+    LostInConflict "lost-in-conflict" "An unsent change is lost, since another mount made one.",
+    LostWithLock "lost-with-lock" "An unsent change is lost together with a lock.",
+    LostInDoubt "lost-in-doubt" "An unsent change is lost because the cluster has level 5.",
+    RaceLost "race-lost" "An exclusive creation fails after that of another mount.",
+    ExpressLane "express-lane" "A mount sends changes in its second lane.",
 }
 
 branches! {

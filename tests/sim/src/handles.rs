@@ -9,6 +9,8 @@
 //! In most runs with four they crash and lie, which excuses nothing. The tests in
 //! `bftfs-proto/fs/src/policy` cover long outages of replicas.
 //!
+//! In every third seed, `returns` runs in place of `script`. There mounts also die and sleep.
+//!
 //! `timed` is another workload on the same processes.
 
 mod appends;
@@ -16,6 +18,7 @@ mod drafts;
 mod kernel;
 mod locks;
 mod process;
+mod returns;
 mod scans;
 mod script;
 mod spool;
@@ -30,7 +33,7 @@ use std::rc::Rc;
 use std::task::{Context, Waker};
 
 use bftfs_file_client::{FileOutput, HostOutput, Notice, ReadPolicy};
-use bftfs_fs::{Call, Operation, Response, decode_outcome, nudged_delegation};
+use bftfs_fs::{Call, Lane, Operation, Response, decode_outcome, nudged_delegation};
 use bftfs_proto::client::{ClientEvent, ClientOutput};
 use bftfs_proto::message::Message;
 use fastrand::Rng;
@@ -42,13 +45,14 @@ use crate::trace::brief;
 
 use kernel::Kernel;
 pub(crate) use kernel::{Command, MountPlan};
+use returns::Habits;
 use script::{Job, Task};
 pub(crate) use timed::neighbours::{ASSAULT_NANOS, Neighbours};
 pub(crate) use timed::{Schedule, Times};
 use troubles::SECOND;
 pub(crate) use troubles::SESSION_NANOS;
 
-/// The default time after which a mount gives up a request.
+/// The usual time after which a mount with a deadline gives up a request.
 const TIMEOUT_NANOS: u64 = 30 * SECOND;
 
 /// The programs of a run. Their mounts are numbered from 0.
@@ -68,24 +72,40 @@ impl fmt::Debug for Programs {
     }
 }
 
-/// Mostly the default; otherwise `cache=read`, as the library has it, or `strict`.
+/// Mostly the default. Others have this deadline, and some of them also `write_behind`,
+/// `cache=read`, as the library has it, or `strict`.
 fn any_mount(rng: &mut Rng, timeout_nanos: u64, is_idle: bool) -> MountPlan {
     let (mut policy, kind) = (ReadPolicy::default(), rng.u8(0..12));
     (policy.is_strict, policy.caches) = (kind == 0, kind > 2);
-    let (writes_behind, async_append, async_write) = (kind > 3, false, false);
-    MountPlan { policy, writes_behind, async_append, async_write, timeout_nanos, is_idle }
+    let (delegates, write_behind) = (kind > 3, matches!(kind, 4 | 5));
+    let timeout_nanos = if kind > 7 { u64::MAX } else { timeout_nanos };
+    MountPlan { policy, delegates, write_behind, timeout_nanos, is_idle, ..default_mount() }
+}
+
+fn default_mount() -> MountPlan {
+    MountPlan {
+        policy: ReadPolicy { caches: true, ..ReadPolicy::default() },
+        delegates: true,
+        write_behind: false,
+        async_append: false,
+        async_write: false,
+        timeout_nanos: u64::MAX,
+        is_idle: false,
+    }
+}
+
+/// One that neither caches nor asks for delegations.
+fn plain_mount() -> MountPlan {
+    MountPlan { policy: ReadPolicy::default(), delegates: false, ..default_mount() }
 }
 
 /// Those of the logger, which is a default mount, and of its rival.
 fn timed_mounts(rng: &mut Rng) -> Vec<MountPlan> {
-    let rival = any_mount(rng, TIMEOUT_NANOS, false);
-    let mut logger = MountPlan { writes_behind: true, ..rival };
-    (logger.policy.is_strict, logger.policy.caches) = (false, true);
-    vec![logger, rival]
+    vec![default_mount(), any_mount(rng, TIMEOUT_NANOS, false)]
 }
 
 impl Programs {
-    /// Those of the workload `handles`. If `replicas_fail`, mounts have the default timeout. A
+    /// Those of the workload `handles`. If `replicas_fail`, no mount has a short deadline. A
     /// failed run reports so many `events`. With `async_append`, loggers join them, and with
     /// `async_write` writers of new files.
     pub(crate) fn new(
@@ -108,6 +128,35 @@ impl Programs {
         Self { kernel, script: Some(script), schedule: None, late_mount: None }
     }
 
+    /// Those that check what has returned, in a cluster with such sessions. It `keeps_records` of
+    /// them if it has level 6.
+    pub(crate) fn returns(
+        mut rng: Rng,
+        replicas_fail: bool,
+        (session_nanos, keeps_records): (u64, bool),
+        events: Option<usize>,
+    ) -> Self {
+        let habits = Habits {
+            locks: keeps_records && rng.u8(0..3) == 0,
+            appends: !keeps_records || rng.u8(0..4) == 0,
+            bulk: rng.u8(0..4) == 0,
+            roams: rng.u8(0..4) == 0,
+        };
+        let worker = |_| match rng.u8(0..12) {
+            0 => plain_mount(),
+            1 => MountPlan { timeout_nanos: TIMEOUT_NANOS, ..default_mount() },
+            2 if !replicas_fail => MountPlan { timeout_nanos: SECOND, ..default_mount() },
+            _ => default_mount(),
+        };
+        let mounts = (0..returns::WORKERS).map(worker).chain([plain_mount()]).collect();
+        let mut kernel = Kernel::new(rng, mounts, &[], events);
+        kernel.troubles.plan_absence(returns::waits(habits), session_nanos, keeps_records);
+        let kernel = Rc::new(RefCell::new(kernel));
+        let shared = Rc::clone(&kernel);
+        let script = Box::pin(async move { returns::run(&shared, habits, keeps_records).await });
+        Self { kernel, script: Some(script), schedule: None, late_mount: None }
+    }
+
     /// Those of the workload `timed`. Their mounts have no troubles.
     pub(crate) fn timed(mut rng: Rng, schedule: Schedule, events: Option<usize>) -> Self {
         let mounts = timed_mounts(&mut rng);
@@ -117,7 +166,7 @@ impl Programs {
         Self { kernel, script: Some(script), schedule: Some(schedule), late_mount: None }
     }
 
-    /// The same on sites. The mounts of administrators neither cache nor write behind.
+    /// The same on sites. The mounts of administrators neither cache nor have delegations.
     pub(crate) fn on_sites(
         mut rng: Rng,
         schedule: Schedule,
@@ -125,9 +174,8 @@ impl Programs {
         events: Option<usize>,
     ) -> Self {
         let (mut mounts, last) = (timed_mounts(&mut rng), neighbours.administrator());
-        let plain = MountPlan { policy: ReadPolicy::default(), writes_behind: false, ..mounts[0] };
         mounts.resize_with(last + 1, || any_mount(&mut rng, TIMEOUT_NANOS, false));
-        neighbours.administrators().into_iter().for_each(|mount| mounts[mount] = plain);
+        neighbours.administrators().into_iter().for_each(|mount| mounts[mount] = plain_mount());
         let kernel = Rc::new(RefCell::new(Kernel::new(rng, mounts, &[], events)));
         let shared = Rc::clone(&kernel);
         let script =
@@ -192,6 +240,9 @@ impl Programs {
                     let highest = mounted.fetched.entry(ino).or_default();
                     *highest = offset.max(*highest);
                 }
+                let is_express =
+                    matches!(operation, Operation::LaneLog { lane: Lane::Express, .. });
+                kernel.cases.extend(is_express.then_some(Case::ExpressLane));
                 brief(format_args!("sends {how:?} {operation:?}"))
             }
             HostOutput::Files(FileOutput::Lost { changes, .. }) => {
@@ -201,13 +252,17 @@ impl Programs {
                 }
                 format!("loses {changes} changes")
             }
-            HostOutput::Client(ClientOutput::Event(ClientEvent::SessionLost)) => {
+            HostOutput::Files(FileOutput::Rescue(rescue)) => {
+                mounted.save(rescue);
+                format!("saves {} changes", rescue.changes().count())
+            }
+            HostOutput::Client(ClientOutput::Event(ClientEvent::SessionLost { is_settled })) => {
                 (mounted.losses, mounted.has_lost_session) = (mounted.losses + 1, true);
                 kernel.cases.insert(Case::SessionLost);
                 if !kernel.troubles.may_have_lost_session(0..now, mount) {
                     kernel.fail(format!("I34: mount {mount} loses its session"));
                 }
-                "loses its session".into()
+                format!("loses its session, settled: {is_settled}")
             }
             HostOutput::Client(ClientOutput::Event(ClientEvent::Nudge(about))) => {
                 mounted.recalled.extend(nudged_delegation(about));
@@ -229,6 +284,11 @@ impl Programs {
             HostOutput::Client(_) | HostOutput::Files(_) => return,
         };
         kernel.trace.note(now, format!("mount {mount}: {text}"));
+    }
+
+    /// When a mount that sleeps now wakes.
+    pub(crate) fn wakes_at(&self, now: u64, mount: usize) -> Option<u64> {
+        self.kernel.borrow().troubles.wakes_at(now, mount)
     }
 
     /// Whether the replicas get this message of a mount.

@@ -151,6 +151,10 @@ impl<S: Service> Service for Marked<S> {
         self.0.session_closed(state, session, time, nudges);
     }
 
+    fn is_lasting(&self, result: &Bytes) -> bool {
+        self.0.is_lasting(result)
+    }
+
     fn resident(&self) -> fn(&[u8]) -> bool {
         self.0.resident()
     }
@@ -217,6 +221,11 @@ impl Calls {
             None => Ok(()),
             Some(_) => Err(format!("I4: {ticket} completed twice")),
         }
+    }
+
+    /// The moment of the last invocation or result.
+    pub(crate) const fn moment(&self) -> u64 {
+        self.moment
     }
 
     /// Returns the operations in the order of their tickets.

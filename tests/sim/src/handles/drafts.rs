@@ -61,7 +61,7 @@ impl Draft {
             } else {
                 self.write(me, file, at).await?;
                 let is_at_once = me.now() == began;
-                let is_queued = !me.kernel().mounts[me.mount].plan.writes_behind && is_at_once;
+                let is_queued = !me.kernel().mounts[me.mount].plan.delegates && is_at_once;
                 me.note(Case::WrittenAtOnce, is_queued);
             }
             let outage = me.tempt(Point::Appended).filter(|_| me.one_in(2));

@@ -3,7 +3,7 @@
 use std::collections::btree_map::OccupiedEntry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use bftfs_file_client::{FileCall, OpenId, ReadPolicy};
+use bftfs_file_client::{FileCall, OpenId, ReadPolicy, Rescue};
 use bftfs_fs::{Ino, LockQuestion, Outcome};
 use bftfs_proto::client::Failure;
 use fastrand::Rng;
@@ -28,15 +28,19 @@ pub(crate) enum Command {
     Reconnect,
     /// It is started.
     Mount,
+    /// It dies for good.
+    Kill,
 }
 
 /// The options of a mount.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct MountPlan {
     pub(crate) policy: ReadPolicy,
-    pub(crate) writes_behind: bool,
+    pub(crate) delegates: bool,
+    pub(crate) write_behind: bool,
     pub(crate) async_append: bool,
     pub(crate) async_write: bool,
+    /// `u64::MAX` if it has no deadline.
     pub(crate) timeout_nanos: u64,
     /// Its only program sleeps for longer than a session lasts.
     pub(crate) is_idle: bool,
@@ -49,6 +53,9 @@ pub(super) struct Mounted {
     /// How often it has lost changes or its session.
     pub(super) losses: u64,
     pub(super) has_lost_session: bool,
+    pub(super) is_dead: bool,
+    /// The files of which it has saved lost changes, with the records in those.
+    pub(super) rescued: BTreeMap<Ino, BTreeSet<u64>>,
     /// The delegations that it was asked to return.
     pub(super) recalled: BTreeSet<Ino>,
     /// The highest offset at which it has asked the replicas for each file.
@@ -85,8 +92,32 @@ pub(super) struct Kernel {
 
 impl Mounted {
     fn new(plan: MountPlan) -> Self {
-        let (recalled, fetched) = Default::default();
-        Self { plan, losses: 0, has_lost_session: false, recalled, fetched }
+        let (rescued, recalled, fetched) = Default::default();
+        Self {
+            plan,
+            losses: 0,
+            has_lost_session: false,
+            is_dead: false,
+            rescued,
+            recalled,
+            fetched,
+        }
+    }
+
+    pub(super) fn save(&mut self, rescue: &Rescue) {
+        let mut save = |ino, bytes: &[u8]| {
+            let records = bytes.as_chunks().0.iter().map(|record| u64::from_le_bytes(*record));
+            self.rescued.entry(ino).or_default().extend(records);
+        };
+        for (_, call) in rescue.changes() {
+            call.operation.resendable_file().into_iter().for_each(|ino| save(ino, &[]));
+        }
+        for file in rescue.files() {
+            rescue.contents(file.ino).for_each(|(_, bytes)| save(file.ino, &bytes));
+        }
+        for (file, parts) in rescue.parts() {
+            parts.iter().for_each(|(_, bytes)| save(file.ino, bytes));
+        }
     }
 }
 
@@ -129,9 +160,20 @@ impl Kernel {
         self.delayed.insert((until, number), (mount, command));
     }
 
+    /// Those for a machine that sleeps wait until it wakes.
     pub(super) fn next_command(&mut self) -> Option<(usize, Command)> {
-        let due = self.delayed.first_entry().filter(|first| first.key().0 <= self.now);
-        due.map(OccupiedEntry::remove).or_else(|| self.commands.pop_front())
+        loop {
+            let due = self.delayed.first_entry().filter(|first| first.key().0 <= self.now);
+            let (mount, command) =
+                due.map(OccupiedEntry::remove).or_else(|| self.commands.pop_front())?;
+            if matches!(command, Command::Kill) {
+                (self.mounts[mount].is_dead, self.wake_at) = (true, self.now);
+            } else if let Some(end) = self.troubles.wakes_at(self.now, mount) {
+                self.delay(end, mount, command);
+                continue;
+            }
+            return Some((mount, command));
+        }
     }
 
     /// Passes on the closes of a mount, and then says so.

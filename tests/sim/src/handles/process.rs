@@ -28,7 +28,7 @@ const MASK: u8 = access::READ | access::WRITE;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Failed {
     With(Errno),
-    /// It timed out, or its process was killed. It may still take effect.
+    /// It timed out, or its process or its mount was killed. It may still take effect.
     Unknown,
 }
 
@@ -156,6 +156,11 @@ impl<'a> Process<'a> {
         if kernel.rng.bool() {
             kernel.delay(end, self.mount, Command::Reconnect);
         }
+        if let Some(at) = kernel.troubles.outage.as_ref().and_then(|outage| outage.dies_at) {
+            kernel.delay(at, self.mount, Command::Kill);
+        }
+        // The programs that wait for an outage.
+        kernel.wake_at = now;
         Some(end - now)
     }
 
@@ -182,7 +187,8 @@ impl<'a> Process<'a> {
         let policy = self.kernel().mounts[self.mount].plan.policy;
         self.kernel().calls.insert(ticket, None);
         self.kernel().commands.push_back((self.mount, Command::Start(ticket, call, policy)));
-        let has_returned = |kernel: &Kernel| kernel.calls[&ticket].is_some();
+        let has_returned =
+            |kernel: &Kernel| kernel.calls[&ticket].is_some() || kernel.mounts[self.mount].is_dead;
         let limit = || self.kernel().troubles.calm_at().max(began) + CALL_NANOS_MAX;
         let mut signal = Some(cancel_at);
         while !self.until(limit().min(signal.unwrap_or(u64::MAX)), has_returned).await {
@@ -198,7 +204,9 @@ impl<'a> Process<'a> {
         // The clock of the mount may be slow.
         let is_late = waits && self.now().saturating_sub(cancel_at) > SECOND + SECOND / 20;
         self.require(!is_late, || format!("I39: wait {ticket} has outlasted its signal"));
-        let result = self.kernel().calls.remove(&ticket).flatten().expect("it has returned");
+        let Some(result) = self.kernel().calls.remove(&ticket).flatten() else {
+            return Err(Failed::Unknown);
+        };
         let is_harmed = matches!(result, Err(_) | Ok(Err(Errno::EIO))) && signal.is_some();
         self.require(!is_harmed || !self.is_calm_since(0), || {
             format!("I28: call {ticket} gives {result:?} without any trouble")
@@ -316,11 +324,15 @@ impl<'a> Process<'a> {
 
     /// Closes the last descriptor of a handle. As close(2) does, even if that reports an error.
     pub(super) async fn close(&self, open: OpenId) {
-        let is_regular = self.handles.borrow().contains(&(open, true));
-        self.handles.borrow_mut().retain(|(other, _)| *other != open);
-        if is_regular {
+        if self.handles.borrow().contains(&(open, true)) {
             let _reported = self.enter(FileCall::Flush { open, owner: self.owner }, u64::MAX).await;
         }
+        self.release(open);
+    }
+
+    /// What Linux does after the close of the last descriptor has returned.
+    pub(super) fn release(&self, open: OpenId) {
+        self.handles.borrow_mut().retain(|(other, _)| *other != open);
         let at = self.now() + if self.one_in(2) { self.moment() } else { 0 };
         let close = Command::Close(open, self.one_in(8));
         self.kernel().delay(at, self.mount, close);

@@ -6,13 +6,13 @@ use std::pin::Pin;
 use std::task::Poll;
 
 use bftfs_file_client::FileCall;
-use bftfs_fs::{FileType, Ino, Operation, ROOT};
+use bftfs_fs::{Errno, FileType, Ino, Operation, ROOT};
 
 use super::appends::Appends;
 use super::drafts::Drafts;
 use super::kernel::Kernel;
 use super::locks::{Locks, sleep_with_lock};
-use super::process::{Process, Returns, call_of};
+use super::process::{Failed, Process, Returns, call_of};
 use super::scans::Scans;
 use super::spool::{self, Spool};
 use super::syncs::{Syncs, read_and_stat};
@@ -193,13 +193,7 @@ impl<'a> Script<'a> {
         let private = self.scans.as_ref().map(Scans::private);
         for entry in me.list(ROOT).await.unwrap_or_default() {
             if entry.kind == FileType::Directory && Some(entry.ino) != private {
-                // A call that waited for the holder would ask thirty times a second.
-                let look = || FileCall::Plain(call_of(Operation::Getattr { ino: entry.ino }));
-                while me.call_until(look(), me.now() + SECOND / 50).await.is_err()
-                    && me.now() < outage.time.end
-                {
-                    me.sleep(SECOND).await;
-                }
+                await_holder(&me, entry.ino, outage.time.end).await;
                 self.spool.clear(&me, entry.ino).await;
             }
         }
@@ -239,8 +233,21 @@ impl<'a> Script<'a> {
     }
 }
 
+/// Waits until a file is not delegated to another mount, but not beyond a time. A call that waited
+/// for the holder would ask thirty times a second.
+pub(super) async fn await_holder(me: &Process<'_>, ino: Ino, end: u64) {
+    let look = || FileCall::Plain(call_of(Operation::Getattr { ino }));
+    while matches!(
+        me.call_until(look(), me.now() + SECOND / 50).await,
+        Err(Failed::Unknown | Failed::With(Errno::EIO))
+    ) && me.now() < end
+    {
+        me.sleep(SECOND).await;
+    }
+}
+
 /// Has something ordered every second: sessions do not age in an idle cluster.
-async fn age_sessions(me: &Process<'_>, is_done: impl Fn() -> bool) {
+pub(super) async fn age_sessions(me: &Process<'_>, is_done: impl Fn() -> bool) {
     while !is_done() {
         let _ordered = me.plain(Operation::Null).await;
         me.sleep(SECOND).await;

@@ -16,6 +16,8 @@ pub(crate) const SESSION_NANOS: u64 = 40 * SECOND;
 const HEALTHY_NANOS: u64 = 10 * SECOND;
 /// The same for its session: less the time between renewals, and between retries.
 const SAFE_NANOS: u64 = 25 * SECOND;
+/// After so long, others can have what was delegated to a mount that has died.
+const RECLAIMED_NANOS: u64 = 20 * SECOND;
 /// So long after a trouble, the mounts have repeated what it had held up.
 const RECOVERY_NANOS: u64 = 10 * SECOND;
 
@@ -26,6 +28,21 @@ pub(super) enum Point {
     Wrote,
     Locked,
     Appended,
+    /// It has made, renamed or removed a name.
+    Named,
+    /// It has changed attributes.
+    Changed,
+    Closed,
+}
+
+/// How an outage goes, in a run that checks what has returned.
+#[derive(Clone, Copy, Debug)]
+enum Absence {
+    /// For so long, only the replies are lost.
+    Cut(u64),
+    Sleep,
+    /// So long after the start of the outage.
+    Death(u64),
 }
 
 /// A mount is disconnected.
@@ -34,7 +51,10 @@ pub(super) struct Outage {
     pub(super) mount: usize,
     pub(super) time: Range<u64>,
     /// Until then its requests still arrive, and only the replies are lost.
-    heard_until: u64,
+    pub(super) heard_until: u64,
+    /// Neither its timers nor its programs run.
+    pub(super) sleeps: bool,
+    pub(super) dies_at: Option<u64>,
 }
 
 /// The troubles of one run: at most one outage, and some requests that are held up.
@@ -45,6 +65,8 @@ pub(super) struct Troubles {
     pub(super) are_on: bool,
     /// The outage to come: at which point, after how many of these, and for how long.
     planned: Option<(Point, u32, u64)>,
+    /// Without one, a mount is only cut off.
+    absence: Option<Absence>,
     pub(super) outage: Option<Outage>,
     /// Whether all notifications about locks are lost.
     pub(super) loses_notifications: bool,
@@ -76,11 +98,12 @@ impl Troubles {
             Some(Point::Wrote) => &["mkdir", "log", "write", "delegate", ""],
             Some(Point::Locked) => &["lock", "write", ""],
             Some(Point::Appended) => &["write", "write", "log", "delegate", ""],
-            None => &[""],
+            Some(Point::Named | Point::Changed | Point::Closed) | None => &[""],
         };
         Self {
             are_on: false,
             planned: point.zip(lasts).map(|(point, lasts)| (point, rng.u32(0..4), lasts)),
+            absence: None,
             outage: None,
             loses_notifications: rng.u8(0..4) == 0,
             stalled: (names[rng.usize(..names.len())], if rng.bool() { rng.u32(1..8) } else { 0 }),
@@ -90,6 +113,31 @@ impl Troubles {
         }
     }
 
+    /// Has a mount die, sleep or be cut off, in a cluster with such sessions. A death does the most
+    /// harm at one of the calls that `wait`, and anything else at a write. Unless the cluster
+    /// `keeps_records`, most outages cost the session, and an answer with it.
+    pub(super) fn plan_absence(&mut self, wait: &[Point], session_nanos: u64, keeps_records: bool) {
+        let rng = &mut self.rng;
+        let lasts = match rng.u8(0..if keeps_records { 10 } else { 20 }) {
+            0 => rng.u64(SECOND..6 * SECOND),
+            1..5 => rng.u64(19 * SECOND..24 * SECOND),
+            _ => session_nanos + rng.u64(4 * SECOND..8 * SECOND),
+        };
+        let (absence, lasts) = match rng.u8(0..if keeps_records { 24 } else { 72 }) {
+            0..3 => (Absence::Death(0), RECLAIMED_NANOS),
+            3..7 => (Absence::Death(rng.u64(0..SECOND)), RECLAIMED_NANOS),
+            // While it sends its changes again.
+            7 => (Absence::Death(lasts + rng.u64(0..3 * MILLI)), lasts),
+            8..11 => (Absence::Sleep, lasts),
+            11..20 => (Absence::Cut(0), lasts),
+            _ => (Absence::Cut(if rng.bool() { lasts } else { 2 * SECOND }), lasts),
+        };
+        let dies_soon = matches!(absence, Absence::Death(after) if after < lasts);
+        let is_at_write = dies_soon == (rng.u8(0..4) == 0);
+        let point = if is_at_write { Point::Wrote } else { wait[rng.usize(..wait.len())] };
+        (self.planned, self.absence) = (Some((point, rng.u32(0..6), lasts)), Some(absence));
+    }
+
     /// A program has come to a point. Returns the end of the outage, if that begins now.
     pub(super) fn reach(&mut self, now: u64, mount: usize, point: Point) -> Option<u64> {
         let (_, left, lasts) = self.planned.as_mut().filter(|it| self.are_on && it.0 == point)?;
@@ -97,14 +145,28 @@ impl Troubles {
             *left -= 1;
             return None;
         }
-        let end = now + *lasts;
-        let heard_until = if self.rng.u8(0..4) == 0 { end.min(now + 2 * SECOND) } else { now };
-        (self.planned, self.outage) = (None, Some(Outage { mount, time: now..end, heard_until }));
-        self.last_end = self.last_end.max(Some(end));
+        let is_later = !matches!(self.absence, None | Some(Absence::Cut(0))) && self.rng.bool();
+        let start = now + if is_later { self.rng.u64(0..3 * MILLI) } else { 0 };
+        let (end, heard) = (start + *lasts, if self.rng.u8(0..4) == 0 { 2 * SECOND } else { 0 });
+        let (heard, sleeps, dies_at) = match self.absence.unwrap_or(Absence::Cut(heard)) {
+            Absence::Cut(heard) => (heard, false, None),
+            Absence::Sleep => (0, true, None),
+            Absence::Death(after) => (0, false, Some(start + after)),
+        };
+        let heard_until = end.min(start + heard);
+        let outage = Outage { mount, time: start..end, heard_until, sleeps, dies_at };
+        (self.planned, self.outage) = (None, Some(outage));
+        self.last_end = self.last_end.max(Some(end)).max(dies_at.map(|at| at + RECLAIMED_NANOS));
         Some(end)
     }
 
-    fn outage_of(&self, mount: usize) -> Option<&Outage> {
+    /// When a mount that sleeps now wakes.
+    pub(super) fn wakes_at(&self, now: u64, mount: usize) -> Option<u64> {
+        let sleep = self.outage_of(mount).filter(|it| it.sleeps && it.time.contains(&now));
+        sleep.map(|outage| outage.time.end)
+    }
+
+    pub(super) fn outage_of(&self, mount: usize) -> Option<&Outage> {
         self.outage.as_ref().filter(|outage| outage.mount == mount)
     }
 
@@ -150,6 +212,12 @@ impl Troubles {
 
     pub(super) fn may_have_lost_changes(&self, now: u64, mount: usize) -> bool {
         self.outage_beyond(now, mount, HEALTHY_NANOS).is_some()
+    }
+
+    /// Whether its delegations may have been taken from a mount at some moment of this time.
+    pub(super) fn may_have_lost_delegations(&self, time: Range<u64>, mount: usize) -> bool {
+        let outage = self.outage_beyond(time.end, mount, HEALTHY_NANOS);
+        outage.is_some_and(|outage| time.start < outage.time.end + RECOVERY_NANOS)
     }
 
     /// Whether a mount may have been without a session at some moment of this time.

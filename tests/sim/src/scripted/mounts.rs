@@ -214,7 +214,7 @@ impl Net {
             ClientOutput::Complete { ticket, result: Err(failure) } => {
                 self.failures.insert(ticket, failure);
             }
-            ClientOutput::Event(ClientEvent::SessionLost) | ClientOutput::Left => {
+            ClientOutput::Event(ClientEvent::SessionLost { .. }) | ClientOutput::Left => {
                 self.note(|| Note::Expelled(at));
             }
             ClientOutput::Event(_) => {}

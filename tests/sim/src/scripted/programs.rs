@@ -36,10 +36,16 @@ pub fn lookup(parent: Ino, name: &str) -> Operation {
 }
 
 impl Net {
-    /// Starts a mount that caches, writes behind, and renews its session every 30 s.
+    /// Starts a mount that caches, has delegations, and renews its session every 30 s.
     pub fn default_mount(&mut self, client: u32) -> usize {
-        let (commit_nanos, patience_nanos, bytes_max) = (SECOND, 30 * SECOND, 1 << 24);
-        let settings = BehindSettings { delegates: true, commit_nanos, patience_nanos, bytes_max };
+        let (commit_nanos, patience_nanos, bytes_max) = (SECOND, u64::MAX, 1 << 24);
+        let settings = BehindSettings {
+            delegates: true,
+            write_behind: false,
+            commit_nanos,
+            patience_nanos,
+            bytes_max,
+        };
         let at = self.add_user(client, key(100 + client), true, Some(settings));
         self.run(50 * MILLI);
         self.perform(at, FileCall::Renew { interval_nanos: 30 * SECOND }).unwrap();

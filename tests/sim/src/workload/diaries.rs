@@ -13,6 +13,7 @@ use bftfs_fs::{
 };
 use bftfs_proto::Tree;
 use bftfs_proto::client::How;
+use bftfs_proto::level::LEVEL;
 use bftfs_proto::service::{Context, Service};
 use bftfs_proto::types::{ClientId, Seq, SessionId, Wall};
 use bytes::Bytes;
@@ -33,6 +34,8 @@ const FAR_SEEDS: u64 = 3;
 /// In one seed of so many, an append repeats its ticket so often that holders drop blocks.
 const WIDE_SEEDS: u64 = 4;
 const WIDE_COPIES: usize = 4608;
+/// The options of mounts repeat after so many seeds.
+const OPTIONS_SEEDS: u64 = 7;
 
 /// Mounts that make directories and files, and append to their own and to those of others.
 #[derive(Debug)]
@@ -49,8 +52,11 @@ pub struct DiariesLoad {
     /// For each operation that returned, how many losses its mount had reported by then. Each one
     /// ends all delegations of the mount.
     eras: BTreeMap<u64, usize>,
-    /// The mounts that the run has made unhealthy.
-    excused: BTreeSet<u64>,
+    /// The mounts that the run has made unhealthy, and since which moment.
+    excused: BTreeMap<u64, u64>,
+    /// Whether mounts with even and with odd numbers have `write_behind`, or else the default.
+    write_behind: [bool; 2],
+    level: u32,
     is_far: bool,
     /// How often an append has its ticket.
     copies: usize,
@@ -61,7 +67,24 @@ impl DiariesLoad {
     #[must_use]
     pub fn of(seed: u64) -> Self {
         let service = FileSystem { root_mode: 0o777, ..FileSystem::new(1 << 40, 1 << 30) };
-        Self::on(service, seed.is_multiple_of(FAR_SEEDS)).widened(seed % WIDE_SEEDS == 1)
+        Self::on(service, seed.is_multiple_of(FAR_SEEDS))
+            .widened(seed % WIDE_SEEDS == 1)
+            .with_options(seed)
+    }
+
+    /// Chooses the mounts that have `write_behind`: none, every other one, or all.
+    pub(super) fn with_options(self, seed: u64) -> Self {
+        let choice = seed % OPTIONS_SEEDS;
+        Self { write_behind: [matches!(choice, 2..5), matches!(choice, 4..7)], ..self }
+    }
+
+    /// Chooses the level of the cluster.
+    pub(crate) fn at_level(self, level: u32) -> Self {
+        Self { level, ..self }
+    }
+
+    fn has_write_behind(&self, mount: u64) -> bool {
+        self.write_behind[usize::from(!mount.is_multiple_of(2))]
     }
 
     /// Chooses whether appends are so long that holders drop blocks.
@@ -78,7 +101,9 @@ impl DiariesLoad {
             lost: Vec::new(),
             ballast: Vec::new(),
             eras: BTreeMap::new(),
-            excused: BTreeSet::new(),
+            excused: BTreeMap::new(),
+            write_behind: [false; 2],
+            level: LEVEL,
             is_far,
             copies: 1,
         }
@@ -126,7 +151,7 @@ impl DiariesLoad {
     /// healthy unless it was away for more than 10 s, its client was revoked or got a new key, or
     /// its session ended in a run with shortened sessions.
     fn judge_health(&self, missing: &[u64], state: &Tree) -> Result<(), Violation> {
-        let is_healthy = |mount: u64| !self.excused.contains(&mount);
+        let is_healthy = |mount: u64| !self.excused.contains_key(&mount);
         if let Some(ticket) = missing.iter().find(|ticket| is_healthy(mount_of(**ticket))) {
             return Err(format!("I28: append {ticket} of a healthy mount is lost"));
         }
@@ -144,14 +169,18 @@ impl DiariesLoad {
     }
 
     /// I29: no lost append is followed by a kept one, until the mount has other delegations. In one
-    /// file none ever is, because nobody here asks about its losses.
+    /// file none ever is, because nobody here asks about its losses. The default mount sends its
+    /// changes again file by file, so there only that holds.
     fn judge_holes(&self, missing: &[u64], kept: &[u64]) -> Result<(), Violation> {
         let is_hole = |lost: u64, later: u64| {
             let Some((first, second)) = self.calls.get(lost).zip(self.calls.get(later)) else {
                 return false;
             };
             let follows = mount_of(lost) == mount_of(later) && responded_at(first) < second.invoked;
-            let is_together = || self.eras.get(&lost) == self.eras.get(&later);
+            let is_together = || {
+                self.has_write_behind(mount_of(lost))
+                    && self.eras.get(&lost) == self.eras.get(&later)
+            };
             follows && (is_together() || file_of(first) == file_of(second))
         };
         let mut pairs = missing.iter().flat_map(|lost| kept.iter().map(|later| (*lost, *later)));
@@ -263,7 +292,7 @@ impl Workload for DiariesLoad {
         let (mut missing, mut kept) = (Vec::new(), Vec::new());
         for (_, ino) in &self.files {
             let diary = Diary::of(self, *ino, &state);
-            diary.judge(&mut missing)?;
+            diary.judge(self, &mut missing)?;
             kept.extend(diary.list);
         }
         self.judge_health(&missing, &state)?;
@@ -294,9 +323,14 @@ impl Workload for DiariesLoad {
         true
     }
 
-    fn mount(&mut self, _: u32, _: ClientId) -> Option<BehindSettings> {
+    fn level(&self) -> u32 {
+        self.level
+    }
+
+    fn mount(&mut self, mount: u32, _: ClientId) -> Option<BehindSettings> {
         Some(BehindSettings {
             delegates: true,
+            write_behind: self.has_write_behind(mount.into()),
             commit_nanos: 300 * MILLI,
             patience_nanos: u64::MAX,
             bytes_max: if self.copies > 1 { 256 << 10 } else { 1 << 20 },
@@ -308,7 +342,7 @@ impl Workload for DiariesLoad {
     }
 
     fn excuse(&mut self, mount: u32) {
-        self.excused.insert(mount.into());
+        self.excused.entry(mount.into()).or_insert(self.calls.moment());
     }
 
     fn is_far(&self) -> bool {
@@ -376,7 +410,7 @@ impl<'a> Diary<'a> {
     }
 
     /// Collects the appends that were acknowledged and are missing.
-    fn judge(&self, lost: &mut Vec<u64>) -> Result<(), Violation> {
+    fn judge(&self, load: &DiariesLoad, lost: &mut Vec<u64>) -> Result<(), Violation> {
         let (ino, list) = (self.ino, &self.list);
         let kept: BTreeSet<u64> = list.iter().copied().collect();
         if kept.len() != list.len() || !kept.iter().all(|ticket| self.appends.contains_key(ticket))
@@ -404,22 +438,34 @@ impl<'a> Diary<'a> {
                 }
             }
         }
-        self.reads
-            .iter()
-            .try_for_each(|(ticket, call, seen)| self.judge_read(*ticket, call, seen, &kept))
+        self.reads.iter().try_for_each(|(ticket, call, seen)| {
+            let counts = |append: &u64| kept.contains(append) && !self.may_move(load, *append);
+            self.judge_read(*ticket, call, seen, counts)
+        })
+    }
+
+    /// Whether an append may have been sent again, to the end of what others had appended by then.
+    /// Only the default mount does that, with what was not flushed when it became unhealthy.
+    fn may_move(&self, load: &DiariesLoad, ticket: u64) -> bool {
+        let (mount, returned) = (mount_of(ticket), responded_at(self.appends[&ticket]));
+        let Some(since) = load.excused.get(&mount) else { return false };
+        let covers = |(flush, of): &(u64, &Invocation)| {
+            mount_of(*flush) == mount && returned < of.invoked && responded_at(of) <= *since
+        };
+        !load.has_write_behind(mount) && !self.flushes.iter().any(covers)
     }
 
     /// A read returns a prefix with all appends that completed before its invocation, and none that
-    /// was invoked after its completion. What was lost later counts for nobody.
+    /// was invoked after its completion. What was lost or moved later counts for nobody.
     fn judge_read(
         &self,
         ticket: u64,
         call: &Invocation,
         seen: &[u64],
-        kept: &BTreeSet<u64>,
+        counts: impl Fn(&u64) -> bool,
     ) -> Result<(), Violation> {
-        let seen: Vec<u64> = seen.iter().copied().filter(|ticket| kept.contains(ticket)).collect();
-        let (ino, list) = (self.ino, &self.list);
+        let counted = |all: &[u64]| all.iter().copied().filter(&counts).collect::<Vec<_>>();
+        let (ino, list, seen) = (self.ino, counted(&self.list), counted(seen));
         if !list.starts_with(&seen) {
             return Err(format!("I11: read {ticket} of {ino} saw {seen:?}, the list is {list:?}"));
         }
@@ -448,7 +494,7 @@ mod tests {
 
     /// The verdict if a mount's append to file 5 is lost, and its next one to `file` is kept.
     fn verdict(file: u64, is_reported_between: bool) -> Result<(), Violation> {
-        let mut load = DiariesLoad::of(1);
+        let mut load = DiariesLoad { write_behind: [true; 2], ..DiariesLoad::of(1) };
         for (ticket, ino) in [(1_000_001, Ino(5)), (1_000_002, Ino(file))] {
             let append = Operation::Write { ino, offset: 0, append: true, data: Bytes::new() };
             load.calls.invoke(ticket, encode(append));

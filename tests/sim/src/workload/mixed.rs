@@ -54,7 +54,9 @@ impl MixedLoad {
         let write_behind = [rng.u8(0..3) > 0, rng.bool()];
         let is_far = write_behind.contains(&true) && rng.u8(0..8) == 0;
         Self {
-            diaries: DiariesLoad::on(service.clone(), is_far).widened(!is_far && seed % 16 == 13),
+            diaries: DiariesLoad::on(service.clone(), is_far)
+                .widened(!is_far && seed % 16 == 13)
+                .with_options(seed),
             files: FilesLoad::beside_diaries(service.clone(), rng.u8(0..4) == 0),
             service,
             level: rng.u32(LEVEL - 1..=LEVEL),

@@ -15,7 +15,11 @@ use super::{Mount, World};
 /// Whether a request carries changes that were acknowledged.
 pub(super) fn is_log(operation: &Bytes) -> bool {
     let operation = Call::decode(operation).map(|call| call.operation);
-    matches!(operation, Ok(Operation::Log { entries, .. }) if !entries.is_empty())
+    matches!(
+        operation,
+        Ok(Operation::Log { entries, .. } | Operation::LaneLog { entries, .. })
+            if !entries.is_empty()
+    )
 }
 
 pub(super) fn is_read_back(operation: &Bytes) -> bool {

@@ -111,6 +111,13 @@ impl<W: Workload> World<W> {
         if armed.take_if(|at| *at == self.now).is_none() {
             return Ok(());
         }
+        if let Some(end) =
+            self.programs.as_ref().and_then(|it| it.wakes_at(self.now, id.0 as usize))
+        {
+            *armed = Some(end);
+            self.after(end - self.now, Event::ClientTimer(id));
+            return Ok(());
+        }
         if host.client.core.poll_timeout().is_some_and(|due| due.0 <= local) {
             self.client_input(id, ClientInput::Timeout)?;
         }
@@ -186,7 +193,7 @@ impl<W: Workload> World<W> {
                     self.send_up(id, to, &message);
                 }
             }
-            ClientOutput::Event(ClientEvent::SessionLost) => self.on_session_lost(id),
+            ClientOutput::Event(ClientEvent::SessionLost { .. }) => self.on_session_lost(id),
             ClientOutput::Event(_) => {}
             ClientOutput::Members(members) => {
                 let address = self.client_of(id);

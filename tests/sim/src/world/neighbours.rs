@@ -91,6 +91,7 @@ impl World<DiariesLoad> {
         let choices = Choices { role, liars: Some(is_attacked.into()), ..*choices };
         let administrators = neighbours.administrators().map(client_of).into();
         let service = FileSystem { administrators, ..FileSystem::new(1 << 40, 1 << 30) };
+        let service = DiariesLoad::on(service, false);
         let mut world = Self::with_service(
             (seed, &mut rng),
             &choices,

@@ -9,6 +9,7 @@ use bftfs_proto::client::{Client, ClientInput};
 use bftfs_proto::config::{
     self, BATCH_BYTES_MAX, BULK_BYTES, CHECKPOINT_INTERVAL_SEQS, Cluster, LEASE_NANOS,
 };
+use bftfs_proto::level::LEVEL;
 use bftfs_proto::types::ClientId;
 use fastrand::Rng;
 
@@ -31,6 +32,12 @@ const REPLICATED_SEEDS: u64 = 8;
 const APPENDING_SEEDS: u64 = 9;
 /// In one of so many, they have `async_write`.
 const WRITING_SEEDS: u64 = 13;
+/// One seed of so many checks what has returned.
+const RETURNS_SEEDS: u64 = 3;
+/// The last level at which a session that expires leaves no record.
+const UNRECORDED_LEVEL: u32 = 5;
+/// Of so many runs that check what has returned, one has that level.
+const OLD_LEVEL_RUNS: u8 = 5;
 /// Of so many runs with several replicas, one has none that fails.
 const SOUND_RUNS: u8 = 4;
 /// How long the roles that stall are played in the workload `timed`: twice the time after which a
@@ -58,6 +65,10 @@ fn short_sessions(cluster: &mut Cluster) {
     (cluster.session_nanos, cluster.lease_nanos) = (SESSION_NANOS, LEASE_NANOS);
 }
 
+fn plain_service() -> DiariesLoad {
+    DiariesLoad::on(FileSystem::new(1 << 40, 1 << 30), false)
+}
+
 impl World<DiariesLoad> {
     /// Creates the world of `seed` for the workload `handles`.
     #[must_use]
@@ -68,13 +79,22 @@ impl World<DiariesLoad> {
         let rough = FaultPlan::of(&mut rng, choices.replicas.or(Some(replicas)));
         let fail = rough.replicas > 1 && (rng.u8(0..SOUND_RUNS) > 0 || choices.role.is_some());
         let options = (seed.is_multiple_of(APPENDING_SEEDS), seed.is_multiple_of(WRITING_SEEDS));
-        let programs = Programs::new(of_programs, fail, options, choices.events);
+        let checks_returns = seed % RETURNS_SEEDS == 1;
+        let is_old = checks_returns && rng.u8(0..OLD_LEVEL_RUNS) == 0;
+        let programs = if checks_returns {
+            let session_nanos = if fail { config::SESSION_NANOS } else { SESSION_NANOS };
+            Programs::returns(of_programs, fail, (session_nanos, !is_old), choices.events)
+        } else {
+            Programs::new(of_programs, fail, options, choices.events)
+        };
+        let workload = plain_service().at_level(if is_old { UNRECORDED_LEVEL } else { LEVEL });
         let crash_mean = if fail { rough.crash_mean } else { 0 };
         let plan = FaultPlan { checkpoint_interval: 64, crash_mean, ..rough.calm() };
         let choices = Choices { liars: if fail { choices.liars } else { Some(0) }, ..*choices };
         // A short session has no room for the time by which a faulty primary can age it.
         let tune = if fail { real_times } else { short_sessions };
-        let mut world = Self::with_programs((seed, &mut rng), &choices, &plan, programs, tune);
+        let mut world =
+            Self::with_service((seed, &mut rng), &choices, &plan, programs, (workload, 0), tune);
         // What is promised of atime holds only if clocks agree.
         world.nodes.iter_mut().for_each(|node| node.set_clock(SimClock::default()));
         world
@@ -104,18 +124,8 @@ impl World<DiariesLoad> {
             ..rough
         };
         let choices = Choices { role: Some(role), ..*choices };
-        Self::with_programs((seed, &mut rng), &choices, &plan, programs, as_product)
-    }
-
-    fn with_programs(
-        seeded: (u64, &mut Rng),
-        choices: &Choices,
-        plan: &FaultPlan,
-        programs: Programs,
-        tune: fn(&mut Cluster),
-    ) -> Self {
-        let service = FileSystem::new(1 << 40, 1 << 30);
-        Self::with_service(seeded, choices, plan, programs, (service, 0), tune)
+        let service = (plain_service(), 0);
+        Self::with_service((seed, &mut rng), &choices, &plan, programs, service, as_product)
     }
 
     /// The cluster file has the keys of so many `rogues`, for which the caller acts.
@@ -124,7 +134,7 @@ impl World<DiariesLoad> {
         choices: &Choices,
         plan: &FaultPlan,
         programs: Programs,
-        (service, rogues): (FileSystem, u32),
+        (workload, rogues): (DiariesLoad, u32),
         tune: fn(&mut Cluster),
     ) -> Self {
         let mounts = programs.mounts();
@@ -136,7 +146,6 @@ impl World<DiariesLoad> {
             ..*plan
         };
         let choices = Choices { rogues: Some(rogues), faulty: Some(0), ..*choices };
-        let workload = DiariesLoad::on(service, false);
         let mut world = Self::without_mounts((seed, rng), &choices, plan, workload, tune);
         let early = mounts.into_iter().take(programs.late_mount.unwrap_or(usize::MAX));
         (0..).zip(early).for_each(|(id, plan)| world.mount_as(Mount(id), plan, rng.u64(..)));
@@ -162,7 +171,8 @@ impl<W: Workload> World<W> {
             client = client.with_cache(Arc::new(self.workload.service()), MEMORY_BYTES as usize);
         }
         let mut files = FileClient::new(BehindSettings {
-            delegates: plan.writes_behind,
+            delegates: plan.delegates,
+            write_behind: plan.write_behind,
             commit_nanos: 1000 * MILLI,
             patience_nanos: plan.timeout_nanos,
             bytes_max: MEMORY_BYTES.into(),
@@ -215,6 +225,7 @@ impl<W: Workload> World<W> {
                 plan.into_iter().for_each(|plan| self.mount_as(id, plan, self.now));
                 None
             }
+            Command::Kill => self.clients.remove(&id).map(drop),
             Command::Reconnect => {
                 let mut replicas = self.cluster.ids();
                 return replicas

@@ -46,6 +46,43 @@ fn a_seed_with_handles_repeats_its_run() {
     assert_ne!(trace(1), trace(2));
 }
 
+/// Every third seed checks what has returned.
+#[cfg(feature = "faults")]
+#[test]
+fn each_way_to_lose_or_double_what_has_returned_is_found_within_300_seeds() {
+    use bftfs_file_client::FileFault;
+
+    for (fault, invariant) in [
+        (FileFault::EarlyNames, "I62"),
+        (FileFault::EarlyAttributes, "I62"),
+        (FileFault::EarlyUnlock, "I62"),
+        (FileFault::EarlyClose, "I62"),
+        (FileFault::DropUnsent, "I62"),
+        (FileFault::ResendUnsettled, "I63"),
+        (FileFault::ResendUnchecked, "I64"),
+    ] {
+        let seed = finding(fault, invariant, (1..=300).step_by(3));
+        println!("{fault:?}: seed {seed}");
+    }
+}
+
+/// The first of these seeds that violates an invariant with a fault. It passes without that.
+#[cfg(feature = "faults")]
+fn finding(
+    fault: bftfs_file_client::FileFault,
+    invariant: &str,
+    mut seeds: impl Iterator<Item = u64>,
+) -> u64 {
+    let run = |seed, file_fault| {
+        let choices = Choices { file_fault, ..Choices::honest(Some(1)) };
+        Load::Handles.run(seed, &choices).violation
+    };
+    let finds = |seed: &u64| run(*seed, Some(fault)).is_some_and(|it| it.starts_with(invariant));
+    let Some(seed) = seeds.find(finds) else { panic!("{invariant} does not find {fault:?}") };
+    assert_eq!(run(seed, None), None, "seed {seed} fails without {fault:?}");
+    seed
+}
+
 #[cfg(feature = "faults")]
 #[test]
 fn each_fault_of_the_file_client_is_found() {
@@ -81,17 +118,15 @@ fn each_fault_of_the_file_client_is_found() {
             FileFault::OvertakeAppends => ("I58", 9),
             FileFault::EarlyClose => ("I58", 9),
             FileFault::FillGaps => ("I58", 13),
+            // The test above has these.
+            FileFault::EarlyNames
+            | FileFault::EarlyAttributes
+            | FileFault::EarlyUnlock
+            | FileFault::DropUnsent
+            | FileFault::ResendUnchecked
+            | FileFault::ResendUnsettled => continue,
         };
-        let run = |seed, file_fault| {
-            let choices = Choices { file_fault, ..Choices::honest(Some(1)) };
-            Load::Handles.run(seed, &choices).violation
-        };
-        let finds =
-            |seed: &u64| run(*seed, Some(fault)).is_some_and(|it| it.starts_with(invariant));
-        let Some(seed) = (first..first + SEEDS).find(finds) else {
-            panic!("{invariant} does not find {fault:?}")
-        };
+        let seed = finding(fault, invariant, (first..first + SEEDS).filter(|seed| seed % 3 != 1));
         println!("{fault:?}: seed {seed}");
-        assert_eq!(run(seed, None), None, "seed {seed} fails without {fault:?}");
     }
 }
