@@ -7,6 +7,7 @@ use bftfs_proto::client::{Client, ClientEvent, ClientInput, ClientOutput, Failur
 use bftfs_proto::codec;
 use bftfs_proto::config::{NUDGE_BYTES_MAX, OPERATION_BYTES_MAX};
 use bftfs_proto::engine::To;
+use bftfs_proto::expired::{ExpiredSession, LastRequest};
 use bftfs_proto::message::{Answer, Basis, Body, Message, Promise, Reply, Request, Tag};
 use bftfs_proto::types::{Mono, Principal, ReplicaId, SessionId, SlotIndex, Wall};
 use bytes::Bytes;
@@ -33,6 +34,8 @@ struct World {
     slots: BTreeMap<(SessionId, SlotIndex), (u64, Digest)>,
     /// The last reply of each replica.
     said: BTreeMap<Tag, BTreeMap<ReplicaId, Digest>>,
+    /// The records of expired sessions that were made up.
+    records: Vec<ExpiredSession>,
     /// The longest time that a user waits.
     patience: u64,
     submitted: u64,
@@ -58,6 +61,7 @@ pub fn run(data: &[u8]) {
         tags: Vec::new(),
         slots: BTreeMap::new(),
         said: BTreeMap::new(),
+        records: Vec::new(),
         patience: 0,
         submitted: 0,
         completed: BTreeSet::new(),
@@ -68,6 +72,10 @@ pub fn run(data: &[u8]) {
         world.step(&mut pick);
     }
     world.give_up();
+}
+
+fn record_answer(record: &ExpiredSession) -> Answer {
+    Answer::Result(Bytes::from(codec::encode(record)).into())
 }
 
 impl World {
@@ -123,7 +131,7 @@ impl World {
     }
 
     /// A reply to an earlier request, most often to a recent one.
-    fn reply(&self, pick: &mut Pick<'_>) -> Message {
+    fn reply(&mut self, pick: &mut Pick<'_>) -> Message {
         let recent = self.tags.len().min(8);
         let of =
             if pick.rarely(8) { &self.tags[..] } else { &self.tags[self.tags.len() - recent..] };
@@ -135,6 +143,7 @@ impl World {
         let answer = match (pick.byte() % 32, tag) {
             // A new nonce gets a new session, even if everything else is wrong.
             (0..=23, Tag::Open(nonce)) => Answer::Opened(SessionId(nonce)),
+            (20..=25, Tag::Read(session, _)) => self.record(pick, session),
             (0..=25, _) => {
                 let byte = pick.byte();
                 told(vec![byte % 3], byte >> 7)
@@ -154,6 +163,19 @@ impl World {
         let (basis, answer, promise) =
             (Basis::DECIDED, whole.then_some(answer), Promise::default());
         Message::Reply(Reply { tag, basis, digest, answer, size, promise })
+    }
+
+    /// A record in which the last request of each slot of a session is executed or not.
+    fn record(&mut self, pick: &mut Pick<'_>, session: SessionId) -> Answer {
+        let slots = self.slots.iter().filter(|((of, _), _)| *of == session);
+        let executed = slots.filter_map(|(&(_, slot), &(number, _))| {
+            let result = (!pick.rarely(8)).then(|| vec![3 + pick.byte() % 3].into());
+            pick.flip().then_some(LastRequest { slot, number, result })
+        });
+        let record = executed.collect();
+        let answer = record_answer(&record);
+        self.records.push(record);
+        answer
     }
 
     fn hear(&mut self, from: u32, message: &Message) {
@@ -184,7 +206,7 @@ impl World {
                 ClientOutput::Event(ClientEvent::Nudge(about)) => {
                     assert!(about.len() <= NUDGE_BYTES_MAX);
                 }
-                ClientOutput::Event(ClientEvent::SessionLost | ClientEvent::Late(_)) => {}
+                ClientOutput::Event(ClientEvent::SessionLost { .. } | ClientEvent::Late(_)) => {}
                 ClientOutput::Left => assert!(self.leaves, "only a closed client has left"),
                 ClientOutput::Members(members) => assert_eq!(members.check(), Ok(())),
                 ClientOutput::Complete { ticket, result } => self.check_result(ticket, result),
@@ -234,7 +256,10 @@ impl World {
         assert!((1..=self.submitted).contains(&ticket) && self.completed.insert(ticket));
         let Ok(result) = result else { return };
         let read = |version| Answer::Read(result.clone().into(), Wall(version), Vec::new());
-        let answers = [Answer::Result(result.clone().into()), read(0), read(1)];
+        let mut answers = vec![Answer::Result(result.clone().into()), read(0), read(1)];
+        let has_it =
+            |all: &&ExpiredSession| all.iter().any(|it| it.result.as_ref() == Some(&result));
+        answers.extend(self.records.iter().filter(has_it).map(record_answer));
         let quorum = cluster(self.n).quorum();
         let agree = |said: &BTreeMap<ReplicaId, Digest>, answer: &Answer| {
             let digest = answer.digest(&cast::id());

@@ -2,8 +2,8 @@
 
 use bftfs_fs::history::{HistoryChange, history};
 use bftfs_fs::{
-    Allocation, Call, Credentials, DiskSpace, Effect, FileSystem, FileType, Ino, LEVEL, Lock,
-    LockClass, LockKind, OPERATION_STEPS_MAX, Operation, Outcome, ROOT, RegisteredClient,
+    Allocation, Call, Credentials, DiskSpace, Effect, FileSystem, FileType, Ino, LEVEL, Lane, Lock,
+    LockClass, LockKind, Logged, OPERATION_STEPS_MAX, Operation, Outcome, ROOT, RegisteredClient,
     RenameMode, Response, Rule, SetAttributes, SetTime, Sought, Time, Touch, XattrMode, check,
     decode_outcome, masked,
 };
@@ -118,6 +118,7 @@ impl Pair {
             kind => {
                 let operation = match kind {
                     48..=63 => self.read_history(pick),
+                    240.. => self.of_holder(pick),
                     _ => operation(pick, &self.inos),
                 };
                 let credentials = credentials(pick);
@@ -174,6 +175,35 @@ impl Pair {
         })
     }
 
+    /// What a mount sends for a delegation, and after its end. The calls within may be any.
+    fn of_holder(&self, pick: &mut Pick<'_>) -> Operation {
+        let call = |pick: &mut Pick<'_>| {
+            let operation = operation(pick, &self.inos);
+            Call { credentials: credentials(pick), operation }.encode()
+        };
+        let time = |pick: &mut Pick<'_>| Wall(self.time.saturating_sub(pick.number(8)));
+        let (first, returned) =
+            (pick.below(4), Vec::from_iter(pick.flip().then(|| ino(pick, &self.inos))));
+        let lane = match pick.below(6) {
+            0 => {
+                let (parent, name) = (ino(pick, &self.inos), name(pick));
+                return Operation::MkdirDelegated { parent, name, mode: mode(pick) };
+            }
+            1 | 2 => return Operation::IfUnchanged { since: time(pick).into(), data: call(pick) },
+            3 => None,
+            4 => Some(Lane::Main),
+            _ => Some(Lane::Express),
+        };
+        let calls: Vec<Bytes> = (0..pick.index(4)).map(|_| call(pick)).collect();
+        let bytes = calls.iter().map(|call| u32::try_from(call.len()).unwrap_or(u32::MAX));
+        let entries = bytes.map(|bytes| Logged { time: time(pick), bytes }).collect();
+        let data = calls.concat().into();
+        match lane {
+            None => Operation::Log { first, entries, returned, data },
+            Some(lane) => Operation::LaneLog { lane, first, entries, returned, data },
+        }
+    }
+
     fn context(&self, session: SessionId) -> Context {
         Context { client: ClientId(1), session, time: Wall(self.time), seq: Seq(0) }
     }
@@ -222,7 +252,8 @@ impl Pair {
 
     fn learn(&mut self, result: &Bytes) {
         let outcome: Outcome = decode_outcome(result).expect("outcomes are well-formed");
-        if let Ok(Response::Attributes(attributes)) = outcome
+        if let Ok(Response::Attributes(attributes) | Response::Delegated { attributes, .. }) =
+            outcome
             && !self.inos.contains(&attributes.ino)
         {
             self.inos.push(attributes.ino);

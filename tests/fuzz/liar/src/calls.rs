@@ -23,6 +23,8 @@ impl Run<'_> {
         let client = u32::try_from(at + 1).expect("there are few mounts");
         let settings = BehindSettings {
             delegates: mode == Mode::WritesBehind,
+            // The others have the default.
+            write_behind: at.is_multiple_of(2),
             commit_nanos: SECOND,
             patience_nanos: u64::MAX,
             bytes_max: 1 << 20,
