@@ -20,12 +20,22 @@ use crate::target::{Backing, Counters};
 pub(crate) struct ClusterColumn {
     kind: Kind,
     mode: MountMode,
-    /// Whether the mount caches and writes behind. In strict mode it never does.
-    cached: bool,
+    cache: Cache,
     /// Whether names, attributes and contents are kept for a time, as by NFS.
     actimeo: bool,
     /// Whether new files are written back, as by NFS.
     async_write: bool,
+}
+
+/// What a mount keeps, and so when it sends changes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Cache {
+    /// `-o cache=none`, and always in strict mode.
+    None,
+    /// The default.
+    All,
+    /// `-o write_behind`.
+    Behind,
 }
 
 /// The properties of a cluster. Columns of the same kind share one.
@@ -65,6 +75,8 @@ impl Trouble {
 pub(crate) const REPLICATED: &str = "-replicated";
 /// Suffix of the columns that are mounted with `-o cache=none`.
 const NOCACHE: &str = "-nocache";
+/// Suffix of those with `-o write_behind`, in its place.
+const WRITE_BEHIND: &str = "-write-behind";
 /// Suffix of those with [`ACTIMEO_OPTION`], between [`NOCACHE`] and [`REPLICATED`].
 const ACTIMEO: &str = "-actimeo";
 /// Longer than a run of Andrew, so that a slower column does not also ask more often.
@@ -72,8 +84,15 @@ const ACTIMEO_OPTION: &str = "actimeo=60";
 /// Suffix of those with `-o async_write`, after [`ACTIMEO`].
 const ASYNC_WRITE: &str = "-async-write";
 /// The clients of each cluster, one per kind of mount, and each also with the later suffixes.
-const CLIENTS: [&str; 5] =
-    ["strict", "relatime", "ro-lookup", "relatime-nocache", "ro-lookup-nocache"];
+const CLIENTS: [&str; 7] = [
+    "strict",
+    "relatime",
+    "ro-lookup",
+    "relatime-nocache",
+    "ro-lookup-nocache",
+    "relatime-write-behind",
+    "ro-lookup-write-behind",
+];
 /// The default number of replicas.
 pub(crate) const REPLICAS: u32 = 4;
 /// The column of BFS-nr in strict mode.
@@ -93,7 +112,11 @@ impl ClusterColumn {
         let (base, async_write) =
             base.strip_suffix(ASYNC_WRITE).map_or((base, false), |base| (base, true));
         let (base, actimeo) = base.strip_suffix(ACTIMEO).map_or((base, false), |base| (base, true));
-        let (base, cached) = base.strip_suffix(NOCACHE).map_or((base, true), |base| (base, false));
+        let (base, cache) = match (base.strip_suffix(NOCACHE), base.strip_suffix(WRITE_BEHIND)) {
+            (Some(base), _) => (base, Cache::None),
+            (_, Some(base)) => (base, Cache::Behind),
+            _ => (base, Cache::All),
+        };
         let (base, grown) = match base.rsplit_once("-n") {
             Some((base, number)) => (base, replicas(number).ok()?),
             None => (base, REPLICAS),
@@ -108,11 +131,15 @@ impl ClusterColumn {
             "nr-ro-lookup" => (1, MountMode::RoLookup),
             _ => return None,
         };
-        let cached = cached && mode != MountMode::Strict;
+        let cache = match (mode, cache) {
+            (MountMode::Strict, Cache::Behind) => return None,
+            (MountMode::Strict, _) => Cache::None,
+            _ => cache,
+        };
         Some(Self {
             kind: Kind { replicas, durability, trouble },
             mode,
-            cached,
+            cache,
             actimeo,
             async_write,
         })
@@ -126,28 +153,36 @@ impl ClusterColumn {
     /// Returns the column of one server with the same cache and durability. Without a cache that is
     /// BFS-nr, as in the paper.
     pub(crate) fn unreplicated(self) -> Self {
-        let mode = if self.cached { self.mode } else { MountMode::Strict };
+        let mode = if self.cache == Cache::None { MountMode::Strict } else { self.mode };
         Self { kind: Kind { replicas: 1, trouble: None, ..self.kind }, mode, ..self }
     }
 
     /// Returns its cache and durability, by the words of the mount options and of the cluster file.
     pub(crate) fn setting(self) -> Setting {
-        let cache = match (self.cached, self.actimeo) {
-            (true, false) if self.async_write => "all,async_write",
-            (true, true) if self.async_write => "all,actimeo,async_write",
-            (false, false) if self.async_write => "none,async_write",
-            (false, true) if self.async_write => "none,actimeo,async_write",
-            (true, false) => "all",
-            (true, true) => "all,actimeo",
-            (false, false) => "none",
-            (false, true) => "none,actimeo",
+        let cache = match (self.cache, self.actimeo, self.async_write) {
+            (Cache::None, false, false) => "none",
+            (Cache::None, true, false) => "none,actimeo",
+            (Cache::None, false, true) => "none,async_write",
+            (Cache::None, true, true) => "none,actimeo,async_write",
+            (Cache::All, false, false) => "all",
+            (Cache::All, true, false) => "all,actimeo",
+            (Cache::All, false, true) => "all,async_write",
+            (Cache::All, true, true) => "all,actimeo,async_write",
+            (Cache::Behind, false, false) => "all,write_behind",
+            (Cache::Behind, true, false) => "all,write_behind,actimeo",
+            (Cache::Behind, false, true) => "all,write_behind,async_write",
+            (Cache::Behind, true, true) => "all,write_behind,actimeo,async_write",
         };
         Setting { cache, durability: self.kind.durability.name() }
     }
 
-    /// Returns [`NOCACHE`] if the mode would cache, but the mount does not, and the later suffixes.
+    /// Returns the suffix of a cache that is not the mode's default, and the later suffixes.
     fn cache_suffixes(self) -> String {
-        let own = if self.cached || self.mode == MountMode::Strict { "" } else { NOCACHE };
+        let own = match self.cache {
+            Cache::None if self.mode != MountMode::Strict => NOCACHE,
+            Cache::None | Cache::All => "",
+            Cache::Behind => WRITE_BEHIND,
+        };
         let later = [(self.actimeo, ACTIMEO), (self.async_write, ASYNC_WRITE)];
         later.iter().filter(|(is_set, _)| *is_set).fold(own.to_owned(), |all, (_, it)| all + it)
     }
@@ -205,16 +240,16 @@ impl ClusterColumn {
             Durability::Replicated => "in the memory",
         };
         let synced = format!("{location} of {quorum} of {replicas} replicas");
-        let returned = match self.cached {
-            false if self.async_write => {
-                format!("new files in the mount's memory, others {synced}")
-            }
-            true if self.async_write => format!(
-                "in delegated directories and new files in the mount's memory, elsewhere {synced}"
-            ),
-            false => synced.clone(),
-            true => format!("in delegated directories in the mount's memory, elsewhere {synced}"),
+        let unsent = match (self.cache, self.async_write) {
+            (Cache::None, false) => None,
+            (Cache::None, true) => Some("writes to new open files"),
+            (Cache::All, false) => Some("writes to delegated open files"),
+            (Cache::All, true) => Some("writes to delegated or new open files"),
+            (Cache::Behind, false) => Some("changes in delegated directories"),
+            (Cache::Behind, true) => Some("changes in delegated directories and new files"),
         };
+        let in_memory = |unsent| format!("{unsent} in the mount's memory, others {synced}");
+        let returned = unsent.map_or_else(|| synced.clone(), in_memory);
         let stale = match self.actimeo {
             false => "only mappings and sendfile".to_owned(),
             true => format!("names, attributes and contents: {ACTIMEO_OPTION}"),
@@ -297,9 +332,13 @@ impl Backing for ClusterMount {
     }
 
     fn remount(&mut self) -> Result<()> {
-        let ClusterColumn { mode, cached, actimeo, async_write, .. } = self.column;
-        let options =
-            [(!cached, "cache=none"), (actimeo, ACTIMEO_OPTION), (async_write, "async_write")];
+        let ClusterColumn { mode, cache, actimeo, async_write, .. } = self.column;
+        let options = [
+            (cache == Cache::None, "cache=none"),
+            (cache == Cache::Behind, "write_behind"),
+            (actimeo, ACTIMEO_OPTION),
+            (async_write, "async_write"),
+        ];
         let options = options.into_iter().filter(|(is_set, _)| *is_set);
         let arguments = &Vec::from_iter(options.flat_map(|(_, option)| ["-o", option]));
         let client = [mode.name(), &self.column.cache_suffixes()].concat();
@@ -332,6 +371,8 @@ mod tests {
             "nr-relatime-nocache",
             "nr-actimeo",
             "relatime-async-write",
+            "relatime-write-behind",
+            "nr-ro-lookup-write-behind-actimeo-replicated",
             "strict-actimeo-async-write-replicated",
             "ro-lookup-n7-nocache-actimeo-replicated",
             "ro-lookup-n7-nocache-replicated+down",
@@ -350,6 +391,7 @@ mod tests {
             assert_eq!(ClusterColumn::parse(wrong), None, "{wrong}");
         }
         assert_eq!(ClusterColumn::parse("-replicated"), None);
+        assert_eq!(ClusterColumn::parse("strict-write-behind"), None);
     }
 
     #[test]

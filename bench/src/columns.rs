@@ -31,10 +31,10 @@ pub(crate) struct Chosen {
     #[arg(long = "target", value_name = "NAME=DIR", value_parser = pair)]
     targets: Vec<(String, String)>,
     /// Own columns: strict, relatime, ro-lookup, nr, nr-relatime, nr-ro-lookup, each also with the
-    /// suffixes -nocache (-o cache=none, which strict and nr always have), -actimeo (caches like
-    /// NFS, for 60 s), -async-write (-o async_write) and -replicated (no fsync before votes), in
-    /// this order; ext4 and passthrough. With +down or +ROLE at the end, one backup is down or
-    /// Byzantine
+    /// suffixes -nocache (-o cache=none, which strict and nr always have) or -write-behind
+    /// (-o write_behind), -actimeo (caches like NFS, for 60 s), -async-write (-o async_write) and
+    /// -replicated (no fsync before votes), in this order; ext4 and passthrough. With +down or
+    /// +ROLE at the end, one backup is down or Byzantine
     #[arg(
         long,
         value_name = "NAME,NAME",

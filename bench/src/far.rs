@@ -138,14 +138,14 @@ impl Options {
     fn disk_bytes(&self) -> u64 {
         let rounds = u64::from(self.rounds);
         let sizes = [
-            (Part::Tree, u64::from(self.files) * rounds * (16 << 10)),
+            (Part::Tree, u64::from(self.files) * rounds * (32 << 10)),
             (Part::Large, self.large_bytes.0.saturating_mul(2 * rounds)),
             (Part::Bulk, self.large_bytes.0.saturating_mul(rounds)),
             (Part::Log, self.large_bytes.0.saturating_mul(2 * rounds)),
             (Part::Sites, self.large_bytes.0.saturating_mul(REPLICA_HOSTS.into())),
             (Part::Retained, rounds * (32 << 20)),
             (Part::Shared, rounds * (4 << 20)),
-            (Part::Git, u64::from(self.repository_files) * (8 << 10)),
+            (Part::Git, u64::from(self.repository_files) * (16 << 10)),
         ];
         // Each replica has a journal and a store; sshfs and the original have a copy each.
         let copies = 2 * u64::from(REPLICA_HOSTS) + 2;

@@ -7,7 +7,8 @@ use serde::Serialize;
 /// The cache and the durability of a column, each in a word or two.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub(crate) struct Setting {
-    /// For bftfs the value of `-o cache=`, and `actimeo` and `async_write` if they are set.
+    /// For bftfs the value of `-o cache=`, and those of `write_behind`, `actimeo` and `async_write`
+    /// that are set.
     pub cache: &'static str,
     /// For bftfs that of the cluster file.
     pub durability: &'static str,

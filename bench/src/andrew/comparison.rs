@@ -161,7 +161,7 @@ fn default_mount(table: [&Column; 3], busy: bool) -> Option<Comparison> {
     let notes = [
         "In the table's brackets: the overhead over the same mount of one server.",
         "ext4: a local directory, without FUSE.",
-        "Cache all: the mount keeps what it has read, and sends changes up to a second later.",
+        "Cache all: the mount keeps what it has read, and sends the writes to a file together.",
         "Until durable: the total, and the wait until everything is on disk (of a quorum).",
     ];
     Some(Comparison {

@@ -75,17 +75,17 @@ impl Row {
 
 /// Returns a table with a line for each step and column.
 pub(super) fn table(plan: &Plan, rows: &[Row], round_trip: Duration) -> Table {
-    let peers = || plan.columns.iter().copied().filter(|column| *column != Column::Bftfs);
+    let peers = || plan.columns.iter().copied().filter(|column| !Column::OWN.contains(column));
     let titles = ["seconds", "round trips", "operations"].map(str::to_owned);
     let ratios = peers().map(|peer| format!("× {}", peer.name()));
     let mut table = Table::new(&[plan.name, "column"], titles.into_iter().chain(ratios));
     for row in rows {
         for &column in plan.columns {
-            let is_own = column == Column::Bftfs;
+            let is_own = Column::OWN.contains(&column);
             let trips = row.time(column, round_trip.as_secs_f64(), 0);
             let own = [row.time(column, 1.0, 3), trips, row.operations(column)];
             let ratios = peers().map(|peer| row.ratio(column, peer).filter(|_| is_own));
-            let labels = [if is_own { row.step } else { "" }, column.name()];
+            let labels = [if column == Column::Bftfs { row.step } else { "" }, column.name()];
             table.row(&labels, own.into_iter().chain(ratios));
         }
     }
@@ -126,7 +126,7 @@ pub(super) fn measure(
         let turn = Turn { plan, column, shell, limit: options.limit, progress: &progress, label };
         let samples = match column {
             Column::Tcp => turn.transfers(site, &source.join(LARGE_FILE)),
-            Column::Bftfs | Column::Sshfs => turn.scripts(site),
+            Column::Bftfs | Column::Behind | Column::Sshfs => turn.scripts(site),
         };
         for (row, sample) in rows.iter_mut().zip(samples.context(turn.label)?) {
             row.samples.entry(column.name()).or_default().push(sample);

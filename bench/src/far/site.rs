@@ -17,16 +17,22 @@ use crate::target::Backing as _;
 pub(super) enum Column {
     /// The default mount.
     Bftfs,
+    /// One with `-o write_behind`.
+    Behind,
     Sshfs,
     /// No file system: the same bytes over TCP.
     Tcp,
 }
 
 impl Column {
+    /// The mounts of bftfs.
+    pub(super) const OWN: [Self; 2] = [Self::Bftfs, Self::Behind];
+
     /// Returns the name in tables and JSON; for bftfs also that of the client.
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Bftfs => "bftfs",
+            Self::Behind => "write-behind",
             Self::Sshfs => "sshfs",
             Self::Tcp => "tcp",
         }
@@ -63,7 +69,7 @@ impl Site {
         let servers = (0..REPLICA_HOSTS).map(|id| testbed.host(&format!("replica-{id}")));
         let servers = servers.collect::<Result<Vec<_>>>()?;
         let client = testbed.host(MOUNTS_HOST)?;
-        let deployment = options.deploy(Some(&testbed), [Column::Bftfs.name()], None)?;
+        let deployment = options.deploy(Some(&testbed), Column::OWN.map(Column::name), None)?;
         let parent = dir.join("sshfs");
         let exported = parent.join("data");
         fs::create_dir_all(&exported)?;
@@ -78,6 +84,10 @@ impl Site {
         self.unmount()?;
         match column {
             Column::Bftfs => self.deployment.mount(Mount::by(column.name())),
+            Column::Behind => {
+                let arguments = &["-owrite_behind"];
+                self.deployment.mount(Mount { arguments, ..Mount::by(column.name()) })
+            }
             Column::Sshfs => self.sshfs.remount().map(|()| self.sshfs.point().to_owned()),
             Column::Tcp => bail!("tcp cannot be mounted"),
         }

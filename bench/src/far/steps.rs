@@ -63,7 +63,7 @@ impl Step {
 /// A tree of small files.
 pub(super) const TREE: Plan = Plan {
     name: "tree",
-    columns: &[Column::Bftfs, Column::Sshfs],
+    columns: &[Column::Bftfs, Column::Behind, Column::Sshfs],
     source: r#"
         for ((n = 0; n < FILES; n++)); do
             dir=tree/$((n / 10 % 5))/$((n / 10))
@@ -127,7 +127,7 @@ const STATUS: &str = r#"cd $OWN; changed=$(git status --porcelain); test -z "$ch
 /// second passes before an index is refreshed, and between a build and the next change.
 pub(super) const GIT: Plan = Plan {
     name: "git",
-    columns: &[Column::Bftfs, Column::Sshfs],
+    columns: &[Column::Bftfs, Column::Behind, Column::Sshfs],
     source: r#"
         git init --quiet --initial-branch=main repository
         cd repository

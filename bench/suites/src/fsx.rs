@@ -50,6 +50,8 @@ enum Mode {
     RoLookup,
     /// The default with -o async_write, on a new file that is not delegated
     AsyncWrite,
+    /// The default with -o write_behind
+    WriteBehind,
 }
 
 impl Mode {
@@ -63,6 +65,9 @@ impl Mode {
             Self::RoLookup => mount(MountMode::RoLookup, LITTLE_MEMORY),
             Self::AsyncWrite => {
                 Mount { arguments: &[LIKE_A_DISK, "-oasync_write"], ..Mount::on(ASYNC_WRITE) }
+            }
+            Self::WriteBehind => {
+                Mount { arguments: &[LIKE_A_DISK, "-owrite_behind"], ..Mount::on("write-behind") }
             }
         }
     }

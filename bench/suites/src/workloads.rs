@@ -46,6 +46,9 @@ pub struct WorkloadsOptions {
     /// How the mounts execute reads
     #[arg(long, value_enum, default_value_t)]
     mode: MountMode,
+    /// Mount with -o write_behind
+    #[arg(long)]
+    write_behind: bool,
     /// Print the required Debian packages and programs in the format of scripts/install
     #[arg(long)]
     list_packages: bool,
@@ -84,6 +87,7 @@ pub fn run(options: &WorkloadsOptions, write_lua: fn(&Path) -> Result<()>) -> Re
     let mut report = Report::new(&options.paths)?;
     let workspace = Workspace::new(options, write_lua)?;
     report.set("mode", options.mode.name());
+    report.set("write_behind", options.write_behind);
     report.set("full", options.full);
     report.set("runs", options.runs);
     report.set("local", local_disk::file_system(&workspace.local));
@@ -120,7 +124,9 @@ impl Workspace {
         let input = deployment.cluster.directory("input")?;
         write_lua(&input.join("lua"))?;
         let shell = Shell::new(&input, &deployment.cluster.directory("logs")?, options.full)?;
-        let mount = Mount { mode: options.mode, arguments: &[LIKE_A_DISK], ..Mount::on("mnt") };
+        let behind = options.write_behind.then_some("-owrite_behind");
+        let arguments = &Vec::from_iter([LIKE_A_DISK].into_iter().chain(behind));
+        let mount = Mount { mode: options.mode, arguments, ..Mount::on("mnt") };
         let points =
             [deployment.mount(mount)?, deployment.mount(Mount { name: "mnt-other", ..mount })?];
         for point in &points {
