@@ -57,10 +57,10 @@ fn access_is_given_changed_and_taken_while_it_is_used() {
 fn a_revoked_mount_is_refused_its_cache_and_saves_its_changes_durably_on_fuse() {
     with_cluster(1, |lab| {
         // Nothing that it acknowledges is sent without an fsync.
-        let later = ["-o", "commit=3600,subtype=other"];
+        let later = ["-o", "write_behind,commit=3600,subtype=other"];
         let disk = lab.mount_with("disk", MountMode::RoLookup, &later)?;
         let saved = disk.point().join("saved");
-        let options = ["-o", "commit=3600", "--rescue-dir", &saved.to_string_lossy()];
+        let options = ["-o", "write_behind,commit=3600", "--rescue-dir", &saved.to_string_lossy()];
         let mount = Guest::admit(lab, &["--subtree", "/"])?.mount_with(
             lab,
             MountMode::Relatime,
@@ -154,8 +154,7 @@ impl Guest {
     }
 
     pub(crate) fn mount(&self, lab: &Lab, mode: MountMode) -> Result<MountGuard> {
-        // Longer than a test may take, so that no call ends by its deadline.
-        self.mount_with(lab, mode, &["-o", "allow_other", "--timeout", "1h"])
+        self.mount_with(lab, mode, &["-o", "allow_other"])
     }
 
     fn mount_with(&self, lab: &Lab, mode: MountMode, extra: &[&str]) -> Result<MountGuard> {

@@ -24,7 +24,7 @@ const REFUSAL: &str = r"
     [[ $(<a/audit/f) == first ]]
     timeout 60 bash -c 'until grep -qs inodes/ saved/*/changes.txt; do sleep 0.1; done'
     [[ $(cat saved/*/inodes/*) == refused ]]
-    grep Lost.appends.to.inode.$(stat -c %i a/audit/f) saved/*/changes.txt
+    grep Lost.changes.of.inode.$(stat -c %i a/audit/f) saved/*/changes.txt
 ";
 
 /// Both end with their files open while the replica is stopped. The mount looks at late calls in
@@ -84,7 +84,7 @@ fn a_new_file_is_sent_at_its_close_and_only_where_it_was_written() {
 #[test]
 fn an_exit_waits_for_appends_unless_a_signal_causes_it() {
     with_cluster(1, |lab| {
-        let _a = lab.mount_with("a", MountMode::Relatime, &["-oasync_append", "--timeout=1h"])?;
+        let _a = lab.mount_with("a", MountMode::Relatime, &["-oasync_append"])?;
         let _b = lab.mount("b", MountMode::Strict)?;
         bash(lab, &format!("replica={}{EXITS}", lab.cluster.pids()[0]))
     });

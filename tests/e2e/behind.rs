@@ -1,4 +1,4 @@
-//! Changes that a mount acknowledges before the replicas have them.
+//! Changes that a mount executes itself, in delegated directories.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -18,6 +18,7 @@ use crate::lab::{Lab, with_cluster, with_options};
 use crate::mirror::{Call, compare};
 use crate::timing::bound;
 
+const WRITE_BEHIND: &str = "-owrite_behind";
 /// Mounts that are killed at once.
 const KILLED: u64 = 10;
 /// How many mounts are killed in all, unless the environment variable `BFTFS_KILLS` says so.
@@ -39,7 +40,7 @@ fn clients() -> Vec<String> {
 }
 
 #[test]
-fn a_killed_mount_leaves_what_it_did_up_to_some_moment_after_its_last_fsync() {
+fn a_killed_mount_that_writes_behind_leaves_its_work_up_to_a_moment_after_its_last_fsync() {
     let choose = |options: &mut UpOptions| options.clients.extend(clients());
     with_options(choose, |lab| {
         let witness = mount_witness(lab)?;
@@ -47,7 +48,8 @@ fn a_killed_mount_leaves_what_it_did_up_to_some_moment_after_its_last_fsync() {
             let mount = |id| {
                 let point = lab.directory(&format!("{client}-{id}"))?;
                 let request = MountRequest::new(&point, MountMode::Relatime);
-                lab.cluster.mount(&MountRequest { client: Some(client.clone()), ..request })
+                let (client, extra) = (Some(client.clone()), vec![WRITE_BEHIND.to_owned()]);
+                lab.cluster.mount(&MountRequest { client, extra, ..request })
             };
             let mounts = (0..KILLED).map(mount).collect::<Result<Vec<_>>>()?;
             let synced: Vec<AtomicU32> = (0..KILLED).map(|_| AtomicU32::new(0)).collect();
@@ -128,12 +130,20 @@ fn is_a_prefix(dir: &Path, synced: u32) -> Result<u32> {
 }
 
 #[test]
+fn a_default_mount_and_a_visitor_do_what_one_local_directory_does() {
+    agrees_with_a_local_directory(&[]);
+}
+
+#[test]
 fn a_mount_that_writes_behind_and_a_visitor_do_what_one_local_directory_does() {
+    agrees_with_a_local_directory(&[WRITE_BEHIND]);
+}
+
+fn agrees_with_a_local_directory(options: &[&str]) {
     with_cluster(4, |lab| {
         let local = lab.directory("local")?;
-        let [mount, visitor] =
-            ["mount", "visitor"].map(|name| lab.mount(name, MountMode::Relatime));
-        let (mount, visitor) = (mount?, visitor?);
+        let mount = lab.mount_with("mount", MountMode::Relatime, options)?;
+        let visitor = lab.mount("visitor", MountMode::Relatime)?;
         for seed in 0..u64::from(rounds(20)) {
             let place = format!("seed-{seed}");
             fs::create_dir(local.join(&place))?;
@@ -207,13 +217,11 @@ fn a_mount_that_was_stopped_shows_what_others_wrote_meanwhile() {
     });
 }
 
-/// Inserts numbered rows, one transaction each, and prints those that are committed. In the mode
-/// DELETE, removing the journal commits a transaction, and only EXTRA syncs that (sqlite.org,
-/// "PRAGMA synchronous").
+/// Inserts numbered rows, one transaction each, and prints those that are committed.
 const INSERT_ROWS: &str = r#"
     sqlite3 db "PRAGMA journal_mode=$1; CREATE TABLE t(n INTEGER);" >/dev/null
     for n in $(seq 100000); do
-        sqlite3 db "PRAGMA synchronous=EXTRA; INSERT INTO t VALUES($n);" && echo "$n" || exit
+        sqlite3 db "INSERT INTO t VALUES($n);" && echo "$n" || exit
     done
 "#;
 const CHECK_ROWS: &str = r#"sqlite3 db "PRAGMA integrity_check; SELECT count(*), max(n) FROM t;""#;
@@ -245,10 +253,12 @@ fn databases_and_repositories_are_sound_after_their_mount_was_killed() {
             ("journal", INSERT_ROWS, "DELETE", CHECK_ROWS),
             ("wal", INSERT_ROWS, "WAL", CHECK_ROWS),
             ("git", COMMIT_FILES, "", CHECK_FILES),
+            ("behind", COMMIT_FILES, "", CHECK_FILES),
         ];
         let mut copies = Vec::new();
         for (name, work, argument, check) in jobs {
-            let mount = lab.mount(name, MountMode::Relatime)?;
+            let option = (name == "behind").then_some(WRITE_BEHIND);
+            let mount = lab.mount_with(name, MountMode::Relatime, option.as_slice())?;
             let dir = mount.point().join(name);
             fs::create_dir(&dir)?;
             let mut worker = shell(&dir, work, argument).stdout(Stdio::piped()).spawn()?;
@@ -257,7 +267,7 @@ fn databases_and_repositories_are_sound_after_their_mount_was_killed() {
             let steps = worker.stdout.as_mut().context("its output is a pipe")?;
             io::Read::read_exact(steps, &mut first).context("the first step fails")?;
             // Git does not sync, and a busy machine may not send its first commit before the kill.
-            if name == "git" {
+            if name == "behind" {
                 File::open(&dir)?.sync_all()?;
             }
             thread::sleep(Duration::from_secs(2));
@@ -279,13 +289,12 @@ fn databases_and_repositories_are_sound_after_their_mount_was_killed() {
             ensure!(found.status.success(), "{name} is damaged: {said}");
             let last = said.lines().last().and_then(|line| line.rsplit('|').next());
             let last = last.context("the check prints the last number")?.parse::<u32>()?;
-            // Transactions are synced. Git commits are not, unless it is told to.
-            let least = if name == "git" { 1 } else { done };
+            let least = if name == "behind" { 1 } else { done };
             ensure!(
                 last >= least && last <= done + 1,
                 "{name}: {done} were done, {last} are there"
             );
-            ensure!(name == "git" || said.starts_with("ok\n"), "{name} is damaged: {said}");
+            ensure!(check == CHECK_FILES || said.starts_with("ok\n"), "{name} is damaged: {said}");
         }
         witness.unmount()
     });

@@ -17,7 +17,7 @@ const EAGAIN: &str = "error 11";
 /// Statements or locks that are counted together.
 const ROUNDS: u64 = 5;
 
-fn ordered(mount: &MountGuard) -> Result<u64> {
+pub(crate) fn ordered(mount: &MountGuard) -> Result<u64> {
     let count = mount.counters()?.other["operations"]["ordered"].as_u64();
     count.context("a mount counts its operations")
 }
@@ -59,15 +59,15 @@ impl Sqlite {
 }
 
 #[test]
-fn a_commit_of_sqlite_orders_only_its_fsyncs_and_a_query_nothing() {
+fn a_commit_of_sqlite_orders_only_its_fsyncs_and_names_and_a_query_nothing() {
     with_cluster(4, |lab| {
         let mount = lab.mount("mnt", MountMode::default())?;
-        for (mode, fsyncs) in [("delete", 4), ("wal", 1)] {
+        for (mode, operations) in [("delete", 5), ("wal", 1)] {
             fs::create_dir(mount.point().join(mode))?;
             let mut db = Sqlite::open(&mount.point().join(mode).join("db"))?;
             db.run(&format!("PRAGMA synchronous=FULL; PRAGMA journal_mode={mode};"), mode)?;
             db.run("CREATE TABLE t(n); SELECT 1;", "1")?;
-            takes(&mount, fsyncs, || db.run("INSERT INTO t VALUES(7); SELECT 1;", "1"))?;
+            takes(&mount, operations, || db.run("INSERT INTO t VALUES(7); SELECT 1;", "1"))?;
             takes(&mount, 0, || db.run("SELECT max(n) FROM t;", "7"))?;
             ensure!(db.0.wait()?.success());
         }

@@ -21,6 +21,8 @@ use crate::testbed::with_testbed;
 const PATIENCE: Duration = Duration::from_secs(120);
 /// The exit status after a loss.
 const LOST: i32 = 74;
+/// With these options, small changes stay unsent until somebody waits for them.
+const BEHIND: &str = "-o write_behind,commit=3600";
 
 /// Puts the names that the package has, and a /dev/log of the test, into alice's mount namespace.
 /// Its copies of the machine's mounts go, or `bftfs-sync` would sync those too.
@@ -62,7 +64,7 @@ const MAPPER: &str = r#"
     }
 "#;
 
-/// The host alice. With `commit=3600` her small changes stay unsent until somebody waits for them.
+/// The host alice.
 struct Alice<'a> {
     testbed: &'a Testbed,
     /// What her programs tell syslog and the service manager.
@@ -105,6 +107,10 @@ impl Alice<'_> {
         let mount = format!("sh -c 'echo $$ >/mnt/pid; exec bftfs-mount {options} /mnt/m'; exit");
         let mount = self.start(&mount)?;
         self.tells("READY=1").map(|_| mount)
+    }
+
+    fn serve_behind(&self, options: &str) -> Result<Child> {
+        self.serve(&format!("{BEHIND} {options}"))
     }
 
     fn tells(&self, words: &str) -> Result<String> {
@@ -153,7 +159,7 @@ fn first_line(said: impl Read) -> Result<String> {
 #[test]
 fn after_umount_or_a_sync_the_power_may_fail() {
     with_alice(|alice| {
-        let mount = alice.serve("-o commit=3600")?;
+        let mount = alice.serve_behind("")?;
         alice.write("unmounted")?;
         alice.cut(true)?;
         // As systemd calls it. Without -c, its statfs would wait for the changes too.
@@ -167,7 +173,7 @@ fn after_umount_or_a_sync_the_power_may_fail() {
 
         // From another network namespace, the process can be reached only through the kernel.
         for (directory, sync) in [("synced", "bftfs-sync"), ("afar", "unshare --net bftfs-sync")] {
-            let mount = alice.serve("-o commit=3600")?;
+            let mount = alice.serve_behind("")?;
             alice.write(directory)?;
             alice.run(&format!("{sync}; kill -STOP $(cat /mnt/pid)"))?;
             ends_with(75, alice.start(&format!("{sync} --within 200ms /mnt/m"))?)?;
@@ -190,7 +196,7 @@ fn after_umount_or_a_sync_the_power_may_fail() {
 #[test]
 fn an_unmounted_mount_goes_on_sending_and_shows_it() {
     with_alice(|alice| {
-        let mount = alice.serve("")?;
+        let mount = alice.serve("-o write_behind")?;
         alice.testbed.change_link("alice", |link| link.rate = 20_000_000.try_into().ok())?;
         alice.run("mkdir /mnt/m/slow; seq 300000 >/mnt/m/slow/f; fusermount3 -u /mnt/m")?;
         ends_with(0, mount)?;
@@ -198,7 +204,7 @@ fn an_unmounted_mount_goes_on_sending_and_shows_it() {
 
         let ways = [("lazy", "umount -l /mnt/m"), ("logout", "kill $PID; kill -HUP $PID")];
         for (directory, end) in ways {
-            let mount = alice.serve("-o commit=3600")?;
+            let mount = alice.serve_behind("")?;
             alice.write(directory)?;
             alice.cut(true)?;
             alice.run(&format!("PID=$(cat /mnt/pid); {end}"))?;
@@ -222,7 +228,7 @@ fn an_unmounted_mount_goes_on_sending_and_shows_it() {
 #[test]
 fn a_mount_that_gives_up_saves_its_changes_and_fails() {
     with_alice(|alice| {
-        let mount = alice.serve("-o commit=3600 --timeout $SHORT --rescue-dir /proc/none")?;
+        let mount = alice.serve_behind("--timeout $SHORT --rescue-dir /proc/none")?;
         alice.write("late")?;
         alice.cut(true)?;
         let said = ends_with(LOST, alice.start("umount -c /mnt/m")?)?;
@@ -232,7 +238,7 @@ fn a_mount_that_gives_up_saves_its_changes_and_fails() {
         ensure!(log.contains("cannot save lost changes in \"/proc/none\""), "{log}");
 
         alice.cut(false)?;
-        let mount = alice.serve("-o commit=3600 --timeout 1h --rescue-dir /mnt/saved")?;
+        let mount = alice.serve_behind("--timeout 1h --rescue-dir /mnt/saved")?;
         alice.write("impatient")?;
         alice.cut(true)?;
         alice.run("kill $(cat /mnt/pid)")?;
@@ -288,9 +294,8 @@ fn a_remount_refuses_what_it_cannot_change_but_always_makes_read_only() {
 fn changes_that_a_long_absence_lost_are_saved_and_told_to_syslog_and_umount() {
     with_alice(|alice| {
         let socket = alice.sockets.path().join("status");
-        let options =
-            format!("commit=3600,rescue_dir=/mnt/saved,stats_socket={}", socket.display());
-        alice.run(&format!("mount -t bftfs -o {options} /etc/bftfs /mnt/m"))?;
+        let options = format!("{BEHIND},rescue_dir=/mnt/saved,stats_socket={}", socket.display());
+        alice.run(&format!("mount -t bftfs {options} /etc/bftfs /mnt/m"))?;
         alice.write("away")?;
         alice.cut(true)?;
         let is_taken = || alice.testbed.shell("bob", "ls /mnt/bftfs/away").is_ok();
@@ -321,14 +326,14 @@ fn changes_that_a_long_absence_lost_are_saved_and_told_to_syslog_and_umount() {
 fn a_mount_whose_log_cannot_be_written_sends_or_saves_its_changes() {
     with_alice(|alice| {
         // As when its terminal is closed.
-        let mut mount = alice.serve("-o commit=3600")?;
+        let mut mount = alice.serve_behind("")?;
         alice.write("hangup")?;
         drop(mount.stderr.take());
         alice.run("kill -HUP $(cat /mnt/pid)")?;
         ends_with(0, mount)?;
         alice.has_sent("hangup")?;
 
-        let mut mount = alice.serve("-o commit=3600 --timeout $SHORT --rescue-dir /mnt/saved")?;
+        let mut mount = alice.serve_behind("--timeout $SHORT --rescue-dir /mnt/saved")?;
         alice.write("mute")?;
         drop(mount.stderr.take());
         alice.cut(true)?;
@@ -341,7 +346,7 @@ fn a_mount_whose_log_cannot_be_written_sends_or_saves_its_changes() {
 #[test]
 fn a_signal_ends_the_mount_wherever_it_is_and_unmounts_no_other() {
     with_alice(|alice| {
-        let mount = alice.serve("-o commit=3600")?;
+        let mount = alice.serve_behind("")?;
         alice.write("bound")?;
         alice.run("mkdir /mnt/b; mount --bind /mnt/m /mnt/b; umount -l /mnt/m")?;
         let other = "mount -t tmpfs tmpfs /mnt/m; echo other >/mnt/m/f";
@@ -350,7 +355,7 @@ fn a_signal_ends_the_mount_wherever_it_is_and_unmounts_no_other() {
         alice.run("grep -x other /mnt/m/f; umount /mnt/m; rmdir /mnt/b")?;
         alice.has_sent("bound")?;
 
-        let mount = alice.serve("-o commit=3600")?;
+        let mount = alice.serve_behind("")?;
         alice.write("hidden")?;
         alice.run(other)?;
         // Only through the kernel, it cannot be reached.
@@ -365,7 +370,7 @@ fn a_signal_ends_the_mount_wherever_it_is_and_unmounts_no_other() {
 #[test]
 fn a_mount_ends_while_its_successor_does_not_answer() {
     with_alice(|alice| {
-        let mount = alice.serve("-o commit=3600")?;
+        let mount = alice.serve_behind("")?;
         alice.write("old")?;
         alice.run(
             "exec 3</mnt/m/old/f; umount -cl /mnt/m
@@ -397,7 +402,9 @@ fn a_logout_leaves_open_files_their_time() {
 #[test]
 fn a_signal_sends_what_a_mapping_has_changed() {
     with_alice(|alice| {
-        for (directory, options) in [("delegated", "-o commit=3600"), ("direct", "-o cache=none")] {
+        let ways =
+            [("delegated", "-o commit=3600"), ("behind", BEHIND), ("direct", "-o cache=none")];
+        for (directory, options) in ways {
             let mount = alice.serve(options)?;
             alice.with_mapping(directory, || {
                 alice.run("kill $(cat /mnt/pid)")?;
@@ -425,6 +432,7 @@ fn saves_mapping(is_under_way: bool) {
     with_alice(|alice| {
         let ways = [
             ("delegated", "-o commit=3600 --timeout $SHORT"),
+            ("behind", &format!("{BEHIND} --timeout $SHORT")),
             ("direct", "-o cache=none --timeout $SHORT"),
             ("impatient", "-o cache=none --timeout 1h"),
         ];
@@ -485,7 +493,7 @@ fn nothing_is_changed_or_unlocked_while_the_last_pages_of_a_mapping_are_sent() {
 fn syncs_reach_mounts_that_have_no_path_and_late_changes() {
     with_alice(|alice| {
         let socket = alice.sockets.path().join("status");
-        let options = format!("-o commit=3600 --timeout 1h --stats-socket {}", socket.display());
+        let options = format!("{BEHIND} --timeout 1h --stats-socket {}", socket.display());
         let is_sent = || {
             let status = bftfs_ops::ask(&socket, bftfs_ops::OperatorCommand::Status)?;
             ensure!(status.contains("\"unsent\":0,"), "{status}");
@@ -526,7 +534,7 @@ fn syncs_reach_mounts_that_have_no_path_and_late_changes() {
 #[test]
 fn a_loss_decides_the_status_after_a_forced_unmount() {
     with_alice(|alice| {
-        let mount = alice.serve("-o commit=3600 --timeout $SHORT")?;
+        let mount = alice.serve_behind("--timeout $SHORT")?;
         alice.write("forced")?;
         alice.run("mkfifo /mnt/go")?;
         let mut user = alice.start("cd /mnt/m; echo >&2; read -r _ </mnt/go; umount -cf /mnt/m")?;
@@ -541,7 +549,7 @@ fn a_loss_decides_the_status_after_a_forced_unmount() {
 #[test]
 fn lost_changes_are_not_saved_in_a_bftfs_mount() {
     with_alice(|alice| {
-        let mount = alice.serve("-o commit=3600 --timeout $SHORT --rescue-dir /mnt/b/saved")?;
+        let mount = alice.serve_behind("--timeout $SHORT --rescue-dir /mnt/b/saved")?;
         alice.write("lost")?;
         alice.run("mkdir /mnt/b; mount --bind /mnt/bftfs /mnt/b")?;
         alice.cut(true)?;
@@ -559,7 +567,7 @@ fn lost_changes_are_saved_although_a_place_hangs() {
             "mkdir /mnt/b; bftfs-mount -o subtype=other /mnt/b >/dev/null 2>&1 & echo $! >/mnt/b.pid
             until mountpoint -q /mnt/b; do sleep 0.1; done",
         )?;
-        let mount = alice.serve("-o commit=3600 --timeout $SHORT --rescue-dir /mnt/b/saved")?;
+        let mount = alice.serve_behind("--timeout $SHORT --rescue-dir /mnt/b/saved")?;
         alice.write("lost")?;
         alice.run("kill -STOP $(cat /mnt/b.pid)")?;
         alice.cut(true)?;
@@ -573,7 +581,7 @@ fn lost_changes_are_saved_although_a_place_hangs() {
 #[test]
 fn lost_changes_are_saved_beyond_the_limit_of_file_sizes() {
     with_alice(|alice| {
-        let mount = alice.serve("-o commit=3600 --timeout $SHORT")?;
+        let mount = alice.serve_behind("--timeout $SHORT")?;
         alice.run("prlimit --pid $(cat /mnt/pid) --fsize=100000")?;
         alice.run("mkdir /mnt/m/vast; truncate -s 1M /mnt/m/vast/f; echo text >>/mnt/m/vast/f")?;
         alice.cut(true)?;

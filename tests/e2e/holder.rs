@@ -1,4 +1,4 @@
-//! A mount with the default options that writes behind, in a new and in an existing directory.
+//! A default mount that holds the delegations of a new and of an existing directory.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
@@ -83,7 +83,7 @@ impl Holder {
         self.mount.point()
     }
 
-    /// Checks that it has written behind in both directories until now.
+    /// Checks that it has executed changes itself, and still holds both directories.
     pub(crate) fn wrote_behind(&self) -> Result<()> {
         ensure!(self.count("local")? > self.local, "it has executed nothing itself");
         let counters = self.mount.counters()?.other;

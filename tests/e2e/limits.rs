@@ -50,9 +50,9 @@ fn rows() -> impl Iterator<Item = (&'static str, u64)> {
 }
 
 /// Afterwards another mount must see what the first one does.
-fn try_limits(trials: &[(&str, Trial)]) {
+fn try_limits(trials: &[(&str, Trial)], options: &[&str]) {
     with_cluster(4, |lab| {
-        let mount = lab.mount_with("mnt", MountMode::default(), &[])?;
+        let mount = lab.mount_with("mnt", MountMode::default(), options)?;
         let other = lab.mount_with("other", MountMode::default(), &[])?;
         for (at, (limit, trial)) in trials.iter().enumerate() {
             let (_, most) = rows().find(|(name, _)| name == limit).context("not on the page")?;
@@ -87,7 +87,7 @@ fn every_limit_of_files_is_tried() {
 
 #[test]
 fn sizes_and_counts_hold() {
-    try_limits(&SIZES);
+    try_limits(&SIZES, &[]);
 }
 
 /// `call` succeeds with `most`, and gives `error` with one more.
@@ -224,11 +224,12 @@ mod long {
 
     #[test]
     fn the_limits_of_links_and_depth_hold() {
-        try_limits(&LINKS);
+        // Otherwise 130,000 links would wait for the replicas one by one.
+        try_limits(&LINKS, &["-owrite_behind"]);
     }
 
     #[test]
     fn the_limit_of_locks_of_a_mount_holds() {
-        try_limits(&LOCKS);
+        try_limits(&LOCKS, &[]);
     }
 }

@@ -57,6 +57,7 @@ mod refusals;
 mod replacement;
 mod restores;
 mod retention;
+mod returned;
 mod scans;
 mod sharing;
 mod small_disk;

@@ -1,4 +1,5 @@
-//! More replicas away than the cluster tolerates: requests end, and the mount recovers.
+//! More replicas away than the cluster tolerates: calls wait until their deadline, if they have
+//! one, and the mount recovers.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
@@ -15,7 +16,8 @@ use rustix::process::Signal;
 use crate::crashes::backup;
 use crate::lab::{Lab, MODES, short_timeout, with_cluster};
 use crate::locker::Locker;
-use crate::timing::bound;
+use crate::timing::{HUNG, bound};
+use crate::tools::bash;
 
 /// What a request may take with a short timeout: the kernel makes up to three of one call.
 const CALL_PATIENCE: Duration = Duration::from_secs(12);
@@ -23,6 +25,50 @@ const CALL_PATIENCE: Duration = Duration::from_secs(12);
 const KILL_PATIENCE: Duration = Duration::from_secs(5);
 /// Time in which everything works again.
 const RECOVERY_PATIENCE: Duration = Duration::from_secs(20);
+
+/// A timeout would make the second program take the file for absent.
+const PROGRAMS: &str = "
+    echo two >>mnt/log & logger=$!
+    test -e mnt/config || echo defaults >mnt/config
+    wait $logger; echo three >>mnt/log
+    [[ $(xargs <other/log) == 'one two three' && $(<other/config) == precious ]]
+";
+
+#[test]
+fn calls_wait_for_a_quorum_and_the_status_says_so() {
+    programs_outlast(Duration::ZERO);
+}
+
+/// The outage goes on for this time after the mount has noticed it.
+fn programs_outlast(time: Duration) {
+    with_cluster(4, |lab| {
+        let mount = lab.mount_with("mnt", MountMode::default(), &[])?;
+        let _other = lab.mount("other", MountMode::default())?;
+        bash(lab, "echo one >mnt/log; echo precious >other/config")?;
+        let two = two_backups(lab)?;
+        let signal =
+            |signal| two.iter().try_for_each(|id| lab.cluster.replica(*id)?.signal(signal));
+        let waits = || mount.counters().is_ok_and(|it| it.other["quorum_wait_ms"].is_u64());
+        signal(Signal::STOP)?;
+        thread::scope(|scope| {
+            let programs = scope.spawn(|| bash(lab, PROGRAMS));
+            let is_told = wait_until(HUNG, waits);
+            thread::sleep(time);
+            signal(Signal::CONT)?;
+            ensure!(is_told, "the status does not say that calls wait");
+            programs.join().expect("no panic")
+        })?;
+        ensure!(wait_until(HUNG, || !waits()), "the status still says that calls wait");
+        Ok(())
+    });
+}
+
+mod long {
+    #[test]
+    fn calls_wait_beyond_the_deadline_of_a_soft_mount() {
+        super::programs_outlast(super::Duration::from_secs(35));
+    }
+}
 
 #[test]
 fn requests_end_while_two_replicas_are_stopped() {
@@ -126,8 +172,7 @@ fn a_mount_can_be_unmounted_when_the_whole_cluster_is_gone() {
 #[test]
 fn killed_processes_go_while_two_replicas_are_stopped() {
     with_cluster(4, |lab| {
-        // Nothing ends by its deadline before it is killed.
-        let mount = lab.mount_with("mnt", MountMode::Relatime, &["--timeout", "1h"])?;
+        let mount = lab.mount_with("mnt", MountMode::Relatime, &[])?;
         works(mount.point())?;
         let two = two_backups(lab)?;
         for id in two {

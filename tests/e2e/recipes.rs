@@ -109,10 +109,10 @@ fn evidence_arrives_with_mapped_ids() {
 mod long {
     use super::{follow, follow_mapped};
 
-    /// Longer than the default timeout of a mount.
+    /// Longer than the deadline of `-o soft`.
     const OUTAGE_SECS: u32 = 40;
 
-    /// rsyslog gets over the first timeouts by itself.
+    /// rsyslog would get over the first timeouts by itself.
     #[test]
     fn a_log_outlasts_an_outage() {
         follow("logs", 100);

@@ -62,11 +62,11 @@ const OPTIONS: &str = r#"
         fails 'not permitted' bash -c ": <>$mount/logs/log"
         fails 'not permitted' truncate -s 2G $mount/logs/log
     done
-    cp -r local a/unsent
+    cp -r local a/recent
 "#;
 
 const HELD: &str = r#"
-    diff -r local b/.snapshots/before/unsent
+    diff -r local b/.snapshots/before/recent
     fails 'not permitted' rm a/cases/17/text
     [[ ! -e a/cases/bad && ! -e b/cases/bad ]]
     cp -a a/cases/17 a/copy

@@ -128,7 +128,6 @@ impl Worker {
             for (dir, place) in places {
                 self.dir.clone_from(dir);
                 self.round(&Path::new(place).join(format!("file-{round}")));
-                // Work in a delegated directory needs no replicas otherwise.
                 if !place.is_empty() && round % SYNC_ROUNDS == 0 {
                     self.sync(Path::new(place));
                 }

@@ -196,7 +196,7 @@ impl Site<'_> {
     /// Alice writes on `/mnt/a`. Bob reads on `/mnt/b`, but only at the end: beside a second mount,
     /// a removed file keeps its room for 30 s, which is many steps.
     fn mount(&self, user: &str) -> Result<()> {
-        let block = printed("recipes.md", "hard,nosymfollow /mnt/a")?;
+        let block = printed("recipes.md", "-o nosymfollow /mnt/a")?;
         let line = block.lines().nth(usize::from(user == BOB)).context("no such mount")?;
         self.run(user, &format!("{line} --log /var/log/bftfs-mount.log")).map(drop)
     }

@@ -6,14 +6,14 @@ use std::os::unix::net::UnixDatagram;
 use anyhow::{bail, ensure};
 use bftfs_dev::wait_until;
 
-use super::{LOST, PATIENCE, ends_with, first_line, with_alice};
+use super::{BEHIND, LOST, PATIENCE, ends_with, first_line, with_alice};
 
 #[test]
 fn a_stopped_mount_copies_unconfirmed_changes_until_the_replicas_have_them() {
     with_alice(|alice| {
         let holds = |commands| wait_until(PATIENCE, || alice.run(commands).is_ok());
-        let options = "-o commit=3600,hard --rescue-dir /mnt/own/saved";
-        let mount = alice.serve(options)?;
+        let options = "--rescue-dir /mnt/own/saved";
+        let mount = alice.serve_behind(options)?;
         alice.write("returns")?;
         alice.cut(true)?;
         alice.run("kill $(cat /mnt/pid)")?;
@@ -24,7 +24,7 @@ fn a_stopped_mount_copies_unconfirmed_changes_until_the_replicas_have_them() {
         alice.has_sent("returns")?;
 
         // The copy does not wait until the mount is out of use, and becomes that of the loss.
-        let mount = alice.serve(options)?;
+        let mount = alice.serve_behind(options)?;
         alice.write("busy")?;
         alice.run("mkfifo /mnt/go")?;
         let mut user = alice.start("exec 3</mnt/m/busy/f; echo >&2; read -r _ </mnt/go")?;
@@ -49,7 +49,7 @@ fn a_tree_that_is_deeper_than_descriptors_can_be_open_is_saved_on_overlayfs() {
             "cd /mnt/own; mkdir low up work disk
             mount -t overlay -o lowerdir=low,upperdir=up,workdir=work overlay disk",
         )?;
-        let mount = alice.serve("-o commit=3600 --timeout 1h --rescue-dir /mnt/own/disk")?;
+        let mount = alice.serve_behind("--timeout 1h --rescue-dir /mnt/own/disk")?;
         let deep = ["d"; 100].join("/");
         alice.run(&format!("mkdir -p /mnt/m/{deep}; sync /mnt/m/d; echo text >/mnt/m/{deep}/f"))?;
         alice.cut(true)?;
@@ -74,7 +74,7 @@ fn a_mount_waits_neither_for_syslog_nor_for_its_service_manager() {
             sender.set_nonblocking(true).and_then(|()| sender.send_to(b"x", &path))
         };
         while send().is_ok() {}
-        ends_with(0, alice.start("timeout 120 bftfs-mount --daemon -o commit=3600 /mnt/m")?)?;
+        ends_with(0, alice.start(&format!("timeout 120 bftfs-mount --daemon {BEHIND} /mnt/m"))?)?;
         alice.write("unheard")?;
         ends_with(0, alice.start("umount /mnt/m")?)?;
         alice.has_sent("unheard")
@@ -113,7 +113,7 @@ fn a_mount_that_is_killed_during_a_write_back_ends_and_frees_its_callers() {
 
 fn ends_during_a_write_back(signal: &str) {
     with_alice(|alice| {
-        let mut mount = alice.serve("-o cache=none --timeout 1h")?;
+        let mut mount = alice.serve("-o cache=none")?;
         alice.with_mapping("direct", || {
             alice.cut(true)?;
             alice.run("touch /mnt/chmod")?;

@@ -6,9 +6,11 @@ use std::os::unix::fs::{FileExt as _, PermissionsExt as _};
 use std::path::Path;
 use std::process::Command;
 use std::thread;
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use bftfs_certs::{former_cluster_path, renew_id};
+use bftfs_client::Files;
 use bftfs_config::ClusterFile;
 use bftfs_dev::{BucketFault, Garage, MountMode, MountRequest, Proxy, command, wait_until};
 use bftfs_fs::{Call, Credentials, Logged, Operation};
@@ -63,7 +65,10 @@ fn rot_and_an_emptied_bucket_cost_nothing() {
 fn a_cluster_that_waits_for_a_file_which_all_buckets_have_lost_comes_back() {
     with_site(|site| {
         let (lab, lost) = (site.lab, FILES[2]);
-        let files = crate::library::connect(lab)?;
+        // Its last call is never answered.
+        let [cluster, certificate, key] = lab.cluster.client_files("admin");
+        let files =
+            Files::connect_with_timeout(cluster, certificate, key, Duration::from_secs(30))?;
         files.write("/last", "acknowledged")?;
         let ino = files.metadata(lost)?.ino;
         let grant = || files.ask(Operation::RedelegateRanges { ino, files_max: 100 }).is_ok();

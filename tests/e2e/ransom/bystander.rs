@@ -76,7 +76,8 @@ fn count(mount: &MountGuard, name: &str) -> Result<u64> {
     mount.counters()?.other["behind"][name].as_u64().context("a number in its status")
 }
 
-/// Each round overwrites a byte, appends one, and makes a file. ENOSPC is the only excuse.
+/// Each round makes a file, overwrites a byte and appends one. The writes come last, so that they
+/// are unsent during the pause. ENOSPC is the only excuse.
 fn work(dir: &Path, stopped: &Receiver<()>, was_refused: &AtomicBool) -> Result<Acknowledged> {
     let is_done = |outcome: io::Result<()>| match outcome {
         Err(error) if error.kind() == ErrorKind::StorageFull => {
@@ -89,15 +90,15 @@ fn work(dir: &Path, stopped: &Receiver<()>, was_refused: &AtomicBool) -> Result<
     let (mut names, mut contents) = (BTreeSet::from([FILE.into()]), vec![0; TABLE_BYTES]);
     for round in (0..).take_while(|_| stopped.recv_timeout(PAUSE) == Err(RecvTimeoutError::Timeout))
     {
+        let name = round.to_string();
+        if is_done(File::create_new(dir.join(&name)).map(drop)).context("create")? {
+            names.insert(name.into());
+        }
         for offset in [round * STRIDE_BYTES % TABLE_BYTES, contents.len()] {
             if is_done(file.write_all_at(&[1], offset as u64)).context("write")? {
                 contents.resize(contents.len().max(offset + 1), 0);
                 contents[offset] = 1;
             }
-        }
-        let name = round.to_string();
-        if is_done(File::create_new(dir.join(&name)).map(drop)).context("create")? {
-            names.insert(name.into());
         }
     }
     file.sync_all().context("fsync")?;

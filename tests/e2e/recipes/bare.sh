@@ -30,7 +30,7 @@ printed 'dynaFile' >rules
 serve early
 send 1 1
 await grep -qs 'not permitted' early.errors
-recipe 'hard,nosymfollow /mnt/a'
+recipe '-o nosymfollow /mnt/a'
 send 2 10
 has 2 10 "b/logs/$(date +%F)/early.log"
 has 1 10 audit-copy.log

@@ -30,12 +30,12 @@ admin() {
 }
 # The cluster runs the mount, so that it ends however the test does.
 bftfs-mount() {
-    local client=alice options=$3
-    [[ $4 != */b && $4 != */backup ]] || client=bob
+    local client=alice point=${!#} options=("${@:2:$#-2}")
+    [[ $point != */b && $point != */backup ]] || client=bob
     [[ $client == bob || ! $FIRST_ID ]] ||
-        options+=,uidmap=0:$FIRST_ID:65536,gidmap=0:$FIRST_ID:65536
-    [[ $# == 4 && $1 == --daemon ]] && mkdir -p "$4" &&
-        dev mount --client $client "$4" -- "$2" "$options" --connect-timeout 60s
+        options+=(-o "uidmap=0:$FIRST_ID:65536,gidmap=0:$FIRST_ID:65536")
+    [[ $1 == --daemon ]] && mkdir -p "$point" &&
+        dev mount --client $client "$point" -- "${options[@]}" --connect-timeout 60s
 }
 export -f dev admin bftfs-mount
 
@@ -100,5 +100,5 @@ if [[ $FIRST_ID ]]; then
     range=$FIRST_ID-$((FIRST_ID + 65535))
     admin set alice --uids "$range" --gids "$range"
 fi
-recipe 'hard,nosymfollow /mnt/a'
+recipe '-o nosymfollow /mnt/a'
 [[ ! $FIRST_ID ]] || chown "$FIRST_ID:$FIRST_ID" b
