@@ -8,8 +8,9 @@
 //!   to say when that ends. Otherwise it waits until the delegation was returned.
 //! - Changes go into one log for the whole mount, which is sent after a while, when much was
 //!   changed, or when somebody waits for it.
-//! - A change returns when the replicas have it. Only writes, and the first attributes of a new
-//!   file, are acknowledged earlier. If their delegation ends, they are sent again (`resend.rs`).
+//! - A change returns when the replicas have it, and shows only then (`uncommitted.rs`). Only
+//!   writes, and the first attributes of a new file, are acknowledged earlier. If their delegation
+//!   ends, they are sent again (`resend.rs`).
 //! - With [`BehindSettings::write_behind`], all changes are acknowledged early, and lost with their
 //!   delegation. The replicas have them up to some moment, since a change of other files waits
 //!   until the log before it was executed.
@@ -46,6 +47,7 @@ mod sending;
 mod terms;
 #[cfg(test)]
 mod tests;
+mod uncommitted;
 mod waits;
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -53,7 +55,7 @@ use alloc::vec::Vec;
 use core::ops::Range;
 
 use bftfs_fs::internals::Ranges;
-use bftfs_fs::{Call, Credentials, Errno, Ino, Operation, Outcome, Time};
+use bftfs_fs::{Call, Credentials, Errno, Ino, Operation, Outcome, Response, Time};
 use bftfs_proto::client::{Failure, How};
 use bftfs_proto::config::BULK_BYTES;
 use bftfs_proto::types::{Mono, Now};
@@ -63,7 +65,7 @@ pub use self::log::{CALL_BYTES_MAX, write_bytes_max};
 pub use self::rescue::Rescue;
 pub(crate) use self::route::Route;
 
-use crate::cache::AnswerStore;
+use crate::cache::{AnswerStore, NoCache};
 use crate::client::faults::FileFault;
 
 use self::appends::Appends;
@@ -79,6 +81,7 @@ use self::output::FileOutput;
 use self::pace::Pace;
 use self::resend::Resends;
 use self::terms::Terms;
+use self::uncommitted::Uncommitted;
 use self::waits::Waiting;
 
 /// What a mount chooses.
@@ -220,6 +223,7 @@ pub(crate) struct WriteBehind {
     /// `None` while that cannot have happened.
     strays: Option<BTreeSet<Ino>>,
     log: Log,
+    uncommitted: Uncommitted,
     pub(crate) appends: Appends,
     pub(crate) custodies: Custodies,
     pace: Pace,
@@ -269,6 +273,7 @@ impl WriteBehind {
             held: BTreeMap::new(),
             strays: None,
             log: Log::default(),
+            uncommitted: Uncommitted::default(),
             appends: Appends::default(),
             custodies: Custodies::default(),
             pace: Pace::default(),
@@ -440,12 +445,12 @@ impl WriteBehind {
         if self.lost.tell(ino) {
             return self.fail(ticket);
         }
-        let flush = Waiting::Flush { ticket, ino, since: now };
+        let flush = Waiting::Flush { ticket, ino, outcome: Ok(Response::Done), since: now };
         match self.await_appends(self.appends.flushed_with(ino), flush) {
             Some(flush) => self.wait_for_log(flush),
             None => self.log.hurry(),
         }
-        self.settle();
+        self.settle(&NoCache);
         self.send_log();
     }
 

@@ -38,24 +38,14 @@ fn after(time: Time) -> Time {
     Wall(time.to_wall().0.saturating_add(1)).into()
 }
 
-/// The files that an operation names, and those that it removes, moves or opens by their names.
+/// The files that an operation names: by their numbers or by names that exist.
 pub fn affected_files(tree: &Tree, operation: &mut Operation) -> Vec<Ino> {
     let mut files = operation.files().unwrap_or_default();
     // A longer list is refused.
     files.truncate(RELEASES_MAX);
-    let mut add = |parent: Ino, name: &Bytes| {
-        let key = (name.len() <= NAME_BYTES_MAX).then(|| layout::dentry_key(parent, name));
-        files.extend(key.and_then(|key| layout::load(tree, &key)).map(|it: Dentry| it.ino));
-    };
-    if let Operation::Create { parent, name, .. }
-    | Operation::Unlink { parent, name, .. }
-    | Operation::Rmdir { parent, name, .. }
-    | Operation::Rename { parent, name, .. } = &*operation
-    {
-        add(*parent, name);
-    }
-    if let Operation::Rename { new_parent, new_name, .. } = &*operation {
-        add(*new_parent, new_name);
+    for (parent, name) in operation.names().filter(|(_, name)| name.len() <= NAME_BYTES_MAX) {
+        let dentry: Option<Dentry> = layout::load(tree, &layout::dentry_key(parent, name));
+        files.extend(dentry.map(|dentry| dentry.ino));
     }
     files
 }

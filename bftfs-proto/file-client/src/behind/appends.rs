@@ -405,7 +405,7 @@ impl WriteBehind {
     /// of. Each has the number of its losses before that.
     pub(crate) fn unsettled_files(&self, open: impl Iterator<Item = Ino>) -> BTreeMap<Ino, u64> {
         let mut files = self.appends.files();
-        if self.appends.are_early() && !self.lost.is_seen() {
+        if (self.appends.are_early() || !self.settings.write_behind) && !self.lost.is_seen() {
             files.extend(open.filter(|ino| self.lost.is_unseen(*ino)));
         }
         files.into_iter().map(|ino| (ino, self.lost.count_seen(ino))).collect()
@@ -420,10 +420,12 @@ impl WriteBehind {
         }
     }
 
-    /// A request has failed. If it carried a run, the replicas may or may not have that.
+    /// A request has failed. If it carried acknowledged writes, the replicas may yet execute it.
     pub(super) fn doubt_run(&mut self, ticket: u64, failure: Failure) {
+        if self.appends.is_run(ticket) || self.resends.has_ticket(ticket) {
+            self.appends.failure = Some(failure);
+        }
         let Some(&ino) = self.appends.sent.get(&ticket) else { return };
-        self.appends.failure = Some(failure);
         if self.appends.is_first(ticket, ino) {
             self.lose_appends(ino, failure.to_string());
         }
@@ -468,7 +470,7 @@ impl WriteBehind {
                 Waiting::Answer { ticket, outcome, .. } => self.complete(ticket, Ok(outcome)),
                 Waiting::Flush { .. } => {
                     self.wait_for_log(waiting);
-                    self.settle();
+                    self.settle(known);
                 }
             }
         }

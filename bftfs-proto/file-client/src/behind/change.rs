@@ -60,7 +60,7 @@ impl WriteBehind {
         let (charge, left) = (charge(&call.operation, bytes), self.budget_left());
         let (mut changed, is_durable) = (changed(&mut call.operation), is_durable(&call.operation));
         let (time, position) = (self.terms.clock.time(self.now), self.log.end());
-        let returns_early = self.returns_early(&submission, is_carried);
+        let returns_early = self.returns_early(held, &submission, is_carried);
         let held = self.held.get_mut(&last)?;
         let Executed { outcome, charge, steps, made } = if needed(&call.operation, charge) <= left {
             held.change(last, call, time, (charge, left), position + 1)
@@ -98,6 +98,10 @@ impl WriteBehind {
             awaited_by: (!returns_early && !self.settings.write_behind).then_some(ticket),
             is_in_doubt: false,
         };
+        let prefix = Prefix(Some(lane), position + 1);
+        if entry.awaited_by.is_some() {
+            self.uncommitted.add(prefix, &entry.call.operation, &entry.files);
+        }
         self.ages.note(self.now, written);
         self.custodies.new_names.note(&entry, &self.log);
         held.until = self.log.push(lane, entry, self.now);
@@ -109,7 +113,7 @@ impl WriteBehind {
         if returns_early {
             return Some(outcome);
         }
-        self.wait_for(Prefix(Some(lane), position + 1), Waiting::Answer { ticket, outcome, since });
+        self.wait_for(prefix, Waiting::Answer { ticket, outcome, since });
         None
     }
 
@@ -136,11 +140,13 @@ impl WriteBehind {
 
     /// Whether a change is acknowledged before the replicas have it. One that is too large for the
     /// link never is, except for a run of appends, which was acknowledged before.
-    fn returns_early(&self, submission: &Submission, is_carried: bool) -> bool {
+    fn returns_early(&self, held: &Held, submission: &Submission, is_carried: bool) -> bool {
         let operation = &submission.call.operation;
+        // After a loss, calls by such a name would not wait for what is sent again.
+        let is_inside = operation.resendable_file().is_some_and(|it| !held.is_named_outside(it));
         let may = self.settings.write_behind
-            || submission.initializes
-            || matches!(operation, Operation::Write { .. })
+            || is_inside
+                && (submission.initializes || matches!(operation, Operation::Write { .. }))
             || !is_durable(operation)
             || self.breaks(fault_of(operation));
         may && is_carried || self.appends.is_run(submission.ticket)

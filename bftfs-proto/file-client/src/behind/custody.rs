@@ -136,7 +136,7 @@ impl WriteBehind {
                 let Some(prefix) = self.unsent_of(ino).filter(|_| waits) else {
                     return Some(outcome);
                 };
-                self.wait_for(prefix, Waiting::Answer { ticket, outcome, since });
+                self.wait_for(prefix, Waiting::Flush { ticket, ino, outcome, since });
                 return None;
             }
             self.custodies.give_back(last);

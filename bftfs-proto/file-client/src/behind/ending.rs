@@ -91,7 +91,7 @@ impl WriteBehind {
         self.send_custodies();
         waiting.into_iter().for_each(|submission| self.again(submission, known));
         self.start_resends(ending);
-        self.settle();
+        self.settle(known);
     }
 
     /// What was acknowledged is sent again. The calls that still wait are routed again after it.

@@ -2,14 +2,14 @@
 
 mod dropping;
 
-use alloc::collections::BTreeSet;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::ops::Range;
 
 use bftfs_fs::internals::{
     Admitted, BLOCK_BYTES, Circumstances, Delegated, DelegatedRecord, Dentry, FileLocks, Inode,
-    NUMBERS_AT_ONCE, REMOVED_BLOCKS_MAX, Ranges, Reach, SUPERBLOCK_KEY, Superblock, continuation,
-    execute, execute_within, layout, new_top, query, ranges, swap_next_number, table,
+    NUMBERS_AT_ONCE, REMOVED_BLOCKS_MAX, Ranges, Reach, SUPERBLOCK_KEY, Slot, Superblock,
+    continuation, execute, execute_within, layout, new_top, query, ranges, swap_next_number, table,
 };
 use bftfs_fs::{
     Allocation, Attributes, COPY_BYTES_MAX, Call, Errno, FileSystem, FileType, Ino, Operation,
@@ -98,6 +98,8 @@ pub(super) struct Held {
     pub(super) locks_to_custody: u32,
     /// Files that had no name at the grant.
     unnamed: BTreeSet<Ino>,
+    /// Regular files with a name in a directory that is not among these.
+    named_outside: BTreeSet<Ino>,
     /// The memory that the files take.
     bytes: u64,
     /// When it was granted or last used.
@@ -146,6 +148,7 @@ impl Held {
             changes: 0,
             locks_to_custody: CALLS,
             unnamed: BTreeSet::new(),
+            named_outside: BTreeSet::new(),
             bytes: 0,
             used: Mono(0),
             settled: Mono(0),
@@ -212,7 +215,10 @@ impl Held {
     }
 
     fn count_files(&mut self) {
-        let (mut files, mut bytes) = (0, 0);
+        let (mut files, mut bytes, mut names) = (0, 0, BTreeMap::<Ino, u32>::new());
+        for (_, slot) in self.tree.prefix(&[table::SLOT]) {
+            *names.entry(layout::decode::<Slot>(slot).ino).or_default() += 1;
+        }
         for (key, record) in self.tree.prefix(&[table::INODE]) {
             let ino = Ino(layout::number_of(key).expect("an inode's key has a number"));
             let inode: Inode = layout::decode(record);
@@ -221,6 +227,9 @@ impl Held {
             }
             if inode.kind == FileType::Regular {
                 self.absent.add(ino, inode.size, inode.held);
+                if names.get(&ino).copied().unwrap_or(0) < inode.nlink {
+                    self.named_outside.insert(ino);
+                }
             }
             if inode.nlink == 0 {
                 self.unnamed.insert(ino);
@@ -231,6 +240,10 @@ impl Held {
         let superblock = Superblock { used_inodes, used_bytes, ..superblock };
         layout::store(&mut self.tree, SUPERBLOCK_KEY, &superblock);
         self.is_incomplete = false;
+    }
+
+    pub(super) fn is_named_outside(&self, ino: Ino) -> bool {
+        self.named_outside.contains(&ino)
     }
 
     pub(super) fn inode(&self, ino: Ino) -> Option<Inode> {

@@ -4,7 +4,7 @@
 //! Appends go to the end. Anything else applies only if nobody has changed the file since the
 //! delegation was last known to stand. Any other failure loses all that is left of the file.
 //!
-//! Meanwhile all other operations on files wait, so none sees a file without these changes.
+//! Meanwhile other operations in their delegation wait, so none sees a file without these changes.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
@@ -15,14 +15,14 @@ use bftfs_fs::internals::affected_files;
 use bftfs_fs::{Call, Errno, Ino, Operation, Outcome, Response, Time};
 use bftfs_proto::client::{Failure, How};
 
+use crate::cache::NoCache;
 use crate::client::faults::FileFault;
 
 use super::ending::Ending;
 use super::held::Held;
+use super::locks::is_of_locks;
 use super::log::{Entry, size_in_log};
 use super::lost::Loss;
-use super::route::Route;
-use super::waits::Waiting;
 use super::{Rescue, Submission, WriteBehind, write_bytes_max};
 
 /// The tickets of these operations begin here, above those of appends.
@@ -129,6 +129,21 @@ impl Resends {
         })
     }
 
+    /// The files of an operation that has to wait: it uses a former delegation with such changes,
+    /// or locks, which may protect them.
+    pub(super) fn hold_up(&self, operation: &mut Operation) -> Option<Vec<Ino>> {
+        // Unlinked files are kept only for a time.
+        if self.is_empty() || matches!(operation, Operation::Hold { .. }) {
+            return None;
+        }
+        let files = operation.files()?;
+        let mut all = self.queues.values().map(|queue| &self.held[&queue.last]);
+        match all.find(|held| files.iter().any(|ino| held.ranges.contains(*ino))) {
+            Some(held) => Some(affected_files(held.tree(), operation)),
+            None => is_of_locks(operation).then_some(files),
+        }
+    }
+
     /// Keeps delegations that have ended. Nothing was changed in one that came after a loss.
     pub(super) fn keep(&mut self, held: BTreeMap<Ino, Held>) {
         if self.is_empty() {
@@ -180,20 +195,6 @@ impl WriteBehind {
         })
     }
 
-    /// Routes an operation while changes are sent again.
-    pub(super) fn route_beside_resends(&mut self, mut submission: Submission) -> Route {
-        let operation = &mut submission.call.operation;
-        // Unlinked files are kept only for a time.
-        let is_urgent = matches!(operation, Operation::Hold { .. });
-        if self.resends.has_ticket(submission.ticket) || is_urgent || operation.files().is_none() {
-            return Route::Replicas(submission);
-        }
-        let held = self.resends.held.values();
-        let files = held.flat_map(|held| affected_files(held.tree(), operation)).collect();
-        self.wait_for_log(Waiting::Again(submission, files));
-        Route::Taken(None)
-    }
-
     /// Follows the results: sends the next operations, and after the last resumes what has waited.
     pub(super) fn settle_resends(&mut self) {
         while let Some((ticket, ino, result)) = self.resends.results.pop_front() {
@@ -227,7 +228,7 @@ impl WriteBehind {
         }
         if self.resends.is_empty() && !self.resends.held.is_empty() {
             self.resends.held.clear();
-            self.settle();
+            self.settle(&NoCache);
         }
     }
 

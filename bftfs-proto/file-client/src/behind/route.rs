@@ -55,8 +55,12 @@ impl WriteBehind {
 
     /// Takes an operation if it concerns a delegation, or must wait for the log.
     pub(crate) fn route(&mut self, mut submission: Submission, known: &dyn AnswerStore) -> Route {
-        if !self.resends.is_empty() {
-            return self.route_beside_resends(submission);
+        if self.resends.has_ticket(submission.ticket) {
+            return Route::Replicas(submission);
+        }
+        if let Some(files) = self.resends.hold_up(&mut submission.call.operation) {
+            self.wait_for_log(Waiting::Again(submission, files));
+            return Route::Taken(None);
         }
         if !self.settings.delegates && self.held.is_empty() && self.lost.is_seen() {
             return Route::Replicas(submission);
@@ -141,6 +145,11 @@ impl WriteBehind {
             && !held.ranges.contains(*parent)
         {
             call.operation = Operation::Getattr { ino: held.top() };
+        }
+        if let Some((prefix, files)) = self.uncommitted.before(&mut call.operation, held, &self.log)
+        {
+            self.wait_for(prefix, Waiting::Again(submission, files));
+            return None;
         }
         let is_worth_copying = |of| {
             let bytes = held.absent.unasked_bytes(of, &ALL);

@@ -119,7 +119,7 @@ impl WriteBehind {
                 held.stood_at = held.stood_at.max(time);
             }
         }
-        self.settle();
+        self.settle(known);
         if refused > 0 {
             return self.on_refused(sent.lane);
         }

@@ -11,7 +11,7 @@ use bftfs_fs::{Ino, Outcome, Response, WANTED_NANOS_MAX, encode_outcome};
 use bftfs_proto::client::Failure;
 use bftfs_proto::types::Mono;
 
-use crate::cache::NoCache;
+use crate::cache::AnswerStore;
 
 use super::log::Prefix;
 use super::output::FileOutput;
@@ -27,17 +27,10 @@ pub(super) enum Waiting {
     Operation(Submission),
     /// It is routed then, unless writes to one of these files were lost.
     Again(Submission, Vec<Ino>),
-    Flush {
-        ticket: u64,
-        ino: Ino,
-        since: Mono,
-    },
+    /// An fsync or an unlock. It fails if changes of its file are lost meanwhile.
+    Flush { ticket: u64, ino: Ino, outcome: Outcome, since: Mono },
     /// The outcome of the last change in that log.
-    Answer {
-        ticket: u64,
-        outcome: Outcome,
-        since: Mono,
-    },
+    Answer { ticket: u64, outcome: Outcome, since: Mono },
 }
 
 impl Waiting {
@@ -102,16 +95,18 @@ impl WriteBehind {
     }
 
     /// Completes what waited for the part of the log that was executed.
-    pub(super) fn settle(&mut self) {
+    pub(super) fn settle(&mut self, known: &dyn AnswerStore) {
         for (prefix, waiting) in core::mem::take(&mut self.waiting) {
             match waiting {
                 _ if !self.log.is_past(prefix) || !self.resends.is_empty() => {
                     self.waiting.push_back((prefix, waiting));
                 }
-                Waiting::Flush { ticket, .. } => self.complete(ticket, Ok(Ok(Response::Done))),
-                Waiting::Answer { ticket, outcome, .. } => self.complete(ticket, Ok(outcome)),
+                Waiting::Flush { ticket, outcome, .. }
+                | Waiting::Answer { ticket, outcome, .. } => {
+                    self.complete(ticket, Ok(outcome));
+                }
                 Waiting::Operation(submission) => self.pass(submission),
-                Waiting::Again(submission, _) => self.again(submission, &NoCache),
+                Waiting::Again(submission, _) => self.again(submission, known),
             }
         }
     }

@@ -1,7 +1,7 @@
 //! What a default mount has not sent when its delegation or its session ends.
 
 use bftfs_file_client::FileCall;
-use bftfs_fs::{Errno, Ino, LEVEL, Lane, Operation, RenameMode};
+use bftfs_fs::{Errno, Ino, LEVEL, Lane, Operation, ROOT, RenameMode};
 use bftfs_proto::client::Failure;
 
 use crate::harness as fs;
@@ -144,7 +144,7 @@ fn nothing_goes_into_the_next_session_if_a_lock_was_lost() {
         let unlock = is_unlocked_here.then(|| lock.unlock(1));
         cut_off(&mut rig, [file.write("data")].into_iter().chain(unlock));
         let makes = rig.start(0, plain(fs::mkdir(top, "done", 0o777)));
-        let elsewhere = rig.start(0, plain(fs::symlink(bftfs_fs::ROOT, "done", "d")));
+        let elsewhere = rig.start(0, plain(fs::symlink(ROOT, "done", "d")));
         rig.expire_session(0);
         assert_eq!([rig.result(makes), rig.result(elsewhere)], [SESSION_LOST; 2]);
         // A request that was withdrawn has not left the agreement's client.
@@ -187,4 +187,88 @@ fn what_one_lane_has_executed_before_a_refusal_in_the_other_is_not_repeated() {
     rig.deliver(main);
     assert_eq!(finish(&mut rig, log), (DONE, "once".into()));
     assert_eq!(finish(&mut rig, large), (DONE, vec![b'x'; 100].into()));
+}
+
+#[test]
+fn no_log_is_executed_ahead_of_an_empty_one_that_is_lost() {
+    let (mut rig, top, file) = scene(LEVEL);
+    let other = attributes(rig.call(0, plain(fs::mkdir(ROOT, "other", 0o777)))).ino;
+    rig.pass(SECOND);
+    rig.hold(ALL);
+    rig.recall(0, other);
+    let makes = rig.start(0, plain(fs::mkdir(top, "lock", 0o777)));
+    let data = vec![b'x'; 20_000].into();
+    rig.call(0, file.change([Operation::Write { ino: file.ino, offset: 0, append: true, data }]))
+        .unwrap();
+    rig.all_held().into_iter().skip(1).for_each(|large| rig.execute(large));
+    rig.expire_session(0);
+    assert_eq!(finish(&mut rig, file).0, DONE);
+    assert_eq!(attributes(rig.call(1, stat(file.ino))).size, 20_000);
+    assert!(rig.outcome(makes).is_ok());
+}
+
+#[test]
+fn the_first_change_that_would_publish_a_file_after_its_loss_fails() {
+    let changes: [fn(Ino, Ino) -> Operation; 3] = [
+        |top, _| fs::rename((top, "f"), (top, "g"), RenameMode::Replace),
+        |top, ino| fs::link(ino, top, "g"),
+        |_, ino| fs::chmod(ino, 0o444),
+    ];
+    for change in changes {
+        let (mut rig, top, file) = scene(5);
+        cut_off(&mut rig, [file.write("data")]);
+        rig.reclaim(top);
+        rig.resume();
+        assert_eq!(rig.call(0, plain(change(top, file.ino))), EIO);
+        assert_eq!(rig.outside(fs::lookup(top, "g")), Err(Errno::ENOENT));
+    }
+}
+
+#[test]
+fn an_unlock_that_waits_for_lost_writes_fails() {
+    for earlier_locks in [0, 1] {
+        let (mut rig, _, file) = scene(LEVEL);
+        for _ in 0..earlier_locks {
+            [file.lock(1), file.unlock(1)].into_iter().for_each(|call| drop(rig.call(0, call)));
+        }
+        rig.call(0, file.lock(1)).unwrap();
+        cut_off(&mut rig, [file.write("data")]);
+        let unlock = rig.start(0, file.unlock(1));
+        rig.expire_session(0);
+        rig.resume();
+        assert_eq!((rig.outcome(unlock), rig.sent(kind!(TakeCustody))), (EIO, earlier_locks));
+    }
+}
+
+#[test]
+fn no_write_builds_on_a_truncation_that_is_then_dropped_or_repeated() {
+    for is_killed in [false, true] {
+        let (mut rig, top, file) = scene(LEVEL);
+        [file.write("old contents"), file.flush(1)]
+            .into_iter()
+            .for_each(|it| drop(rig.call(0, it)));
+        rig.hold(kind!(LaneLog));
+        let cuts = rig.start(0, plain(truncate(file.ino, 0)));
+        if is_killed {
+            rig.cancel(0, cuts);
+        }
+        let later = [stat(file.ino), file.write("new")].map(|call| rig.start(0, call));
+        assert_eq!(later.map(|ticket| rig.result(ticket)), [None, None]);
+        rig.reclaim(top);
+        rig.resume();
+        let (size, contents) = if is_killed { (12, "new contents") } else { (0, "new") };
+        assert_eq!(attributes(rig.outcome(later[0])).size, size);
+        assert_eq!(finish(&mut rig, file), (DONE, contents.into()));
+    }
+}
+
+#[test]
+fn other_files_do_not_wait_for_what_is_sent_again() {
+    let (mut rig, top, file) = scene(LEVEL);
+    cut_off(&mut rig, [file.write("data")]);
+    rig.reclaim(top);
+    rig.hold(kind!(IfUnchanged));
+    rig.round_trip();
+    rig.call(0, plain(fs::symlink(ROOT, "elsewhere", "d"))).unwrap();
+    assert_eq!(rig.files(0).status().unsent, 1);
 }

@@ -1,11 +1,11 @@
 //! On a default mount, what has returned is at the replicas.
 
-use bftfs_file_client::FileCall;
+use bftfs_file_client::{FileCall, OpenId};
 use bftfs_fs::{Ino, LEVEL, Lane, Operation, ROOT, RenameMode};
 
 use crate::harness as fs;
 use crate::rig::calls::*;
-use crate::rig::{ALL, Rig, kind};
+use crate::rig::{ALL, Rig, SECOND, kind};
 
 /// Client 0 holds a directory, and has created a file in it that is still open.
 pub(crate) fn scene(level: u32) -> (Rig, Ino, File) {
@@ -120,4 +120,43 @@ fn small_calls_overtake_the_large_writes_of_another_file() {
         assert_eq!(rig.outside(Operation::Getattr { ino }), shown);
     }
     assert_eq!(rig.sent(kind!(Log)), 0);
+}
+
+#[test]
+fn a_change_that_waits_shows_to_no_other_call() {
+    let (mut rig, top, file) = scene(LEVEL);
+    let empty = attributes(rig.call(0, plain(fs::mkdir(top, "empty", 0o777)))).ino;
+    let makes = fs::mkdir(empty, "new", 0o777);
+    for (change, sees, is_free) in [
+        (makes.clone(), makes, fs::lookup(empty, "other")),
+        (fs::rmdir(empty, "new"), fs::lookup(empty, "new"), Operation::Getattr { ino: empty }),
+        (fs::symlink(empty, "l", "x"), fs::readdir(empty, 0, 999), fs::readdir(top, 0, 999)),
+        (fs::unlink(empty, "l"), fs::rmdir(top, "empty"), write(file.ino, 0, "data")),
+        (fs::chmod(file.ino, 0o600), fs::lookup(top, "f"), fs::lookup(top, "g")),
+    ] {
+        rig.hold(kind!(LaneLog));
+        let tickets = [change, sees.clone(), is_free].map(|it| rig.start(0, plain(it)));
+        assert_eq!(tickets.map(|it| rig.result(it).is_some()), [false, false, true], "{sees:?}");
+        rig.resume();
+        assert!(tickets.iter().all(|it| rig.result(*it).is_some()));
+    }
+}
+
+#[test]
+fn nothing_returns_early_for_a_file_with_a_name_outside_of_its_delegation() {
+    let (mut rig, top, file) = scene(LEVEL);
+    let inside = rig.create(0, top, "g");
+    rig.call(0, plain(fs::link(file.ino, ROOT, "f"))).unwrap();
+    rig.pass(6 * SECOND);
+    (0..8).for_each(|_| drop(rig.call(0, file.write("old")).unwrap()));
+    assert!(rig.files(0).owns(file.ino));
+    assert_eq!([file, inside].map(|it| waits(&mut rig, it.write("new"))), [true, false]);
+}
+
+#[test]
+fn a_creator_that_only_reads_waits_for_its_attributes_since_its_close_reports_nothing() {
+    let (mut rig, top, _) = scene(LEVEL);
+    let (open, call) = (OpenId(rig.number()), as_root(create(top, "g")));
+    let ino = attributes(rig.call(0, FileCall::Open { open, call, writes: false })).ino;
+    assert!(waits(&mut rig, initialize(File { at: 0, open, ino }, fs::chmod(ino, 0o600))));
 }

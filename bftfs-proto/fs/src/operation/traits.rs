@@ -239,6 +239,27 @@ impl Operation {
         (!named.is_empty() && !matches!(self, Self::MkdirDelegated { .. })).then_some(named)
     }
 
+    /// The names that it looks up, makes, removes or moves, each with its directory.
+    pub fn names(&self) -> impl Iterator<Item = (Ino, &Bytes)> {
+        let (mut first, mut second) = (None, None);
+        if let Self::Lookup { parent, name }
+        | Self::Create { parent, name, .. }
+        | Self::Mknod { parent, name, .. }
+        | Self::Mkdir { parent, name, .. }
+        | Self::Symlink { parent, name, .. }
+        | Self::Link { parent, name, .. }
+        | Self::Unlink { parent, name, .. }
+        | Self::Rmdir { parent, name, .. }
+        | Self::Rename { parent, name, .. } = self
+        {
+            first = Some((*parent, name));
+        }
+        if let Self::Rename { new_parent, new_name, .. } = self {
+            second = Some((*new_parent, new_name));
+        }
+        first.into_iter().chain(second)
+    }
+
     /// The file of a write or of a change of attributes other than the size. Only these can be in
     /// an [`Self::IfUnchanged`].
     #[must_use]

@@ -126,7 +126,9 @@ impl Sequence {
             is_due || is_large || self.entries.front().is_some_and(|it| it.position < self.urgent)
         } else {
             let has_room = self.under_way < LOGS_MAX && !rewrites.must_wait();
-            is_large && self.is_synced && !self.has_gap && has_room
+            // It could overtake an empty log. Its answer would then not count before that one's.
+            let follows_changes = self.sent > 0 && !self.has_gap;
+            is_large && follows_changes && has_room
         }
     }
 

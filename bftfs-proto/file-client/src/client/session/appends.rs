@@ -214,7 +214,11 @@ impl Step<'_> {
         | Operation::Unlink { parent, name, .. } = operation
         {
             appended.names.push((*parent, name.clone()));
-        } else if let Operation::Link { ino, .. } = *operation {
+        } else if let Operation::Link { ino, .. }
+        | Operation::Setattr { ino, .. }
+        | Operation::Setxattr { ino, .. }
+        | Operation::Removexattr { ino, .. } = *operation
+        {
             appended.note_found(ino);
         }
         appended

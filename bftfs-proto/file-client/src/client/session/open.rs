@@ -76,7 +76,7 @@ pub(super) struct Handle {
     /// Whether it counts in [`Files::open`]. A directory need not be kept.
     is_file: bool,
     pub(super) writes: bool,
-    /// It has created its file, and no descriptor of it was closed since.
+    /// It has created its file for writing, and no descriptor of it was closed since.
     pub(super) is_new: bool,
     pub(super) reading: Reading,
     pub(super) growth: Growth,
@@ -219,7 +219,8 @@ impl Step<'_> {
         let handle = self.add_handle(job, open, found.ino);
         (handle.is_file, handle.writes, handle.reading) = (true, writes, Reading::new(found.size));
         handle.growth.size = found.size;
-        handle.is_new = matches!(job.kind, Kind::Created { .. }) && found.ctime == found.btime;
+        handle.is_new =
+            writes && matches!(job.kind, Kind::Created { .. }) && found.ctime == found.btime;
         if writes {
             self.session.files.note_writer(&found);
         }
