@@ -192,6 +192,12 @@ impl<S: Service> Replay<S> {
         self.remove_records(client, RECORDS_MAX);
     }
 
+    /// Has the records name no request.
+    #[cfg(test)]
+    pub(crate) fn empty_records(&mut self) {
+        self.records.values_mut().flatten().for_each(|record| record.requests.clear());
+    }
+
     /// Leaves so many of the newest.
     fn remove_records(&mut self, client: ClientId, kept: usize) {
         for record in self.records.get_mut(&client).into_iter().flatten().rev().skip(kept) {

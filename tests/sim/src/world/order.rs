@@ -101,6 +101,20 @@ mod tests {
     use crate::Choices;
     use crate::workload::ListsLoad;
 
+    #[test]
+    fn a_record_of_an_expired_session_that_differs_from_the_replay_is_noticed() {
+        let found = (1..=300).find_map(|seed| {
+            let mut world = World::with_handles(seed, &Choices::honest(Some(1)));
+            world.run_to_end().unwrap();
+            let last = world.witness(Seq(0)).unwrap().executed();
+            let (decided, mut replay) = world.replay(last).unwrap();
+            replay.empty_records();
+            world.history.replies_are_true(&world.cluster.id, &decided, &replay).err()
+        });
+        let found = found.expect("a mount reads the record of its session");
+        assert!(found.starts_with("I24") && found.contains("; b\"\" came after"), "{found}");
+    }
+
     /// Byzantine clients have more batches decided after the others have finished.
     #[test]
     fn a_run_is_judged_only_when_its_last_decision_is_durable() {
