@@ -53,10 +53,11 @@ impl<'a> Excuses<'a> {
             && self.unhealthy(change.mount, Span { start: change.span.start, end: safe })
     }
 
-    /// Whether `read` may have seen `change` in a delegation that was revoked before the change
-    /// returned. The change is then sent again, and takes effect after those of other mounts.
+    /// Whether `read` may have seen the append of `change` unsent, in a delegation that was then
+    /// revoked. The append is sent again, and follows those of other mounts.
     pub(super) fn may_precede(&self, read: &Call, change: &Call) -> bool {
         read.mount == change.mount
+            && change.op.kind == Kind::Log
             && !self.writes_behind(change)
             && read.span.overlaps(change.span)
             && self.was_long_away(change.mount, change.span)

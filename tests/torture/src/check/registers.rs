@@ -24,11 +24,10 @@ pub(super) fn check(calls: &[&Call], excuses: &Excuses<'_>, verdict: &mut Verdic
     }
     let mut groups = Vec::new();
     for (id, write) in calls.iter().filter_map(|call| Some((call.id()?, *call))) {
-        let mut reads = reads.remove(&Some(id)).unwrap_or_default();
+        let reads = reads.remove(&Some(id)).unwrap_or_default();
         if let Some(early) = reads.iter().find(|read| read.span.end < write.span.start) {
             return verdict.add(Breach::Garbled, early, format!("{early} precedes its {write}"));
         }
-        reads.retain(|read| !excuses.may_precede(read, write));
         // What another mount has seen is at the replicas.
         if reads.iter().all(|read| read.mount == write.mount)
             && excuses.may_lose(write, Micros::MAX)

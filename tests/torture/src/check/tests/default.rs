@@ -100,7 +100,7 @@ fn an_fsync_tells_only_of_a_loss_that_has_failed_a_change() {
 }
 
 #[test]
-fn only_its_own_mount_may_see_a_change_before_it_is_sent_again() {
+fn only_its_own_mount_may_see_an_append_before_it_is_sent_again() {
     let again = || until(31, change(ALICE, 1, 1));
     for (reader, episodes, found) in [
         (ALICE, &away()[..], &[][..]),
@@ -109,8 +109,9 @@ fn only_its_own_mount_may_see_a_change_before_it_is_sent_again() {
     ] {
         let appended = [again(), list(reader, 2, &[1]), change(BOB, 20, 2), list(BOB, 40, &[2, 1])];
         assert_eq!(judge(Kind::Log, &appended, episodes), found);
+        assert_eq!(judge(Kind::Names, &appended, episodes), [NotLinearizable]);
         let stored = [again(), value(reader, 2, 1), change(BOB, 20, 2), value(BOB, 40, 1)];
-        assert_eq!(judge(Kind::Size, &stored, episodes), found);
+        assert_eq!(judge(Kind::Size, &stored, episodes), [NotLinearizable]);
     }
     let returned = [again(), change(BOB, 20, 2), list(ALICE, 35, &[1]), list(BOB, 40, &[2, 1])];
     assert_eq!(judge(Kind::Log, &returned, &away()), [NotLinearizable]);
