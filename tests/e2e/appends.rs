@@ -24,7 +24,7 @@ const REFUSAL: &str = r"
     [[ $(<a/audit/f) == first ]]
     timeout 60 bash -c 'until grep -qs inodes/ saved/*/changes.txt; do sleep 0.1; done'
     [[ $(cat saved/*/inodes/*) == refused ]]
-    grep Lost.changes.of.inode.$(stat -c %i a/audit/f) saved/*/changes.txt
+    grep Lost.appends.to.inode.$(stat -c %i a/audit/f) saved/*/changes.txt
 ";
 
 /// Both end with their files open while the replica is stopped. The mount looks at late calls in
