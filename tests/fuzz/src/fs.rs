@@ -2,10 +2,10 @@
 
 use bftfs_fs::history::{HistoryChange, history};
 use bftfs_fs::{
-    Allocation, Call, Credentials, DiskSpace, Effect, FileSystem, FileType, Ino, LEVEL, Lane, Lock,
-    LockClass, LockKind, Logged, OPERATION_STEPS_MAX, Operation, Outcome, ROOT, RegisteredClient,
-    RenameMode, Response, Rule, SetAttributes, SetTime, Sought, Time, Touch, XattrMode, check,
-    decode_outcome, masked,
+    Allocation, Call, Credentials, DiskSpace, Effect, Errno, FileSystem, FileType, Ino, LEVEL,
+    Lane, Lock, LockClass, LockKind, Logged, OPERATION_STEPS_MAX, Operation, Outcome, ROOT,
+    RegisteredClient, RenameMode, Response, Rule, SetAttributes, SetTime, Sought, Time, Touch,
+    XattrMode, check, decode_outcome, masked,
 };
 use bftfs_proto::auth::Signer;
 use bftfs_proto::config::RESULT_BYTES_MAX;
@@ -125,8 +125,12 @@ impl Pair {
                 let read_only = operation.effect() == Effect::Reads;
                 let call = Call { credentials, operation }.encode();
                 let query = self.query(session, &call);
-                assert!(query.is_some() || !read_only, "a pure read need not be ordered");
                 let result = self.order(session, &call);
+                let is_delegated = decode_outcome(&result) == Ok(Err(Errno::EBUSY));
+                assert!(
+                    query.is_some() || !read_only || is_delegated,
+                    "a pure read need not be ordered, unless it recalls a delegation"
+                );
                 assert!(
                     query.is_none_or(|query| query == result),
                     "a read and an ordered operation have equal results"
@@ -224,6 +228,8 @@ impl Pair {
 
     fn order_in(&mut self, context: Context, call: &Bytes) -> Bytes {
         let service = self.service.clone();
+        // As a replica does. Delegations are recalled by what was read since.
+        self.trees.iter().for_each(|tree| drop(tree.objects()));
         let before = self.trees.each_ref().map(Tree::steps);
         let [first, second] = self
             .trees
