@@ -1,15 +1,16 @@
 //! A lock that a mount has granted itself excludes others, also across view changes.
 
-use bftfs_fs::{Errno, LockKind, ROOT, Response};
+use bftfs_fs::{Errno, LockKind, Operation, ROOT, Response, Touch};
 use bftfs_proto::engine::Input;
 use bftfs_sim::scripted::End::Mount;
 use bftfs_sim::scripted::*;
 
 /// The holder is cut off for so many seconds while another mount wants the lock. Meanwhile the view
-/// changes, and a replica restarts. After 15 s it loses its delegation and its last write.
+/// changes, and a replica restarts. After 15 s it loses its delegation, and has to send its last
+/// write again.
 #[test]
 fn a_local_lock_outlasts_a_view_change_and_its_delegation() {
-    for (seconds, lost) in [(1, 0), (8, 0), (40, 1)] {
+    for seconds in [1, 8, 40] {
         let net = &mut Net::new(4);
         let (holder, rival) = (net.default_mount(1), net.default_mount(2));
         let Ok(Response::Attributes(top)) = net.plain(holder, mkdir(ROOT, "top")) else { panic!() };
@@ -35,6 +36,8 @@ fn a_local_lock_outlasts_a_view_change_and_its_delegation() {
         assert_eq!(net.lock(same, LockKind::Write), Err(Errno::EAGAIN));
         net.lock(file, LockKind::Unlock).unwrap();
         net.lock(same, LockKind::Write).unwrap();
-        assert_eq!(net.users[holder].lost, lost);
+        let read = Operation::Read { ino: same.ino, offset: 0, length: 99, touch: Touch::Never };
+        let Ok(Response::Data(found)) = net.plain(rival, read) else { panic!() };
+        assert_eq!((found.to_bytes(), net.users[holder].lost), ("unsent".into(), 0));
     }
 }
