@@ -66,7 +66,7 @@ pub use self::rescue::Rescue;
 pub(crate) use self::route::Route;
 
 use crate::cache::{AnswerStore, NoCache};
-use crate::client::faults::FileFault;
+use crate::faults::FileFault;
 
 use self::appends::Appends;
 use self::cold::Ages;

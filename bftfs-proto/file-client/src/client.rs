@@ -8,7 +8,6 @@
 //! operations, which pass by the rules of open files and locks.
 
 mod calls;
-pub(crate) mod faults;
 mod session;
 mod sources;
 
@@ -22,10 +21,10 @@ use bytes::Bytes;
 use crate::behind::output::FileOutput;
 use crate::behind::{BehindSettings, BehindStatus, Rescue, WriteBehind};
 use crate::cache::AnswerStore;
+#[cfg(feature = "faults")]
+use crate::faults::FileFault;
 
 pub use self::calls::{FileCall, Notice, OpenId, ReadPolicy, UNKNOWN_GROUPS};
-#[cfg(feature = "faults")]
-pub use self::faults::FileFault;
 pub use self::session::{is_of_snapshots, lists_snapshots};
 
 use self::session::{Session, Step};

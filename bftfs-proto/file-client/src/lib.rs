@@ -13,16 +13,17 @@ extern crate std;
 mod behind;
 mod cache;
 mod client;
+mod faults;
 mod host;
 mod rate;
 
 pub use behind::output::FileOutput;
 pub use behind::{BehindSettings, BehindStatus, CALL_BYTES_MAX, Rescue, write_bytes_max};
 pub use cache::AnswerStore;
-#[cfg(feature = "faults")]
-pub use client::FileFault;
 pub use client::{
     FileCall, FileClient, Notice, OpenId, ReadPolicy, UNKNOWN_GROUPS, is_of_snapshots,
     lists_snapshots,
 };
+#[cfg(feature = "faults")]
+pub use faults::FileFault;
 pub use host::{AgreementClient, ClientHost, FILE_TICKETS, HostOutput};

@@ -11,6 +11,7 @@ use bftfs_proto::contents::Contents;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::attributes::Time;
 use crate::operation::{Operation, Outcome, Response};
 
 /// Maximum number of supplementary groups of a caller. A call with more is refused.
@@ -99,6 +100,15 @@ impl Call {
             return Err(BadEncoding);
         }
         Ok(call)
+    }
+}
+
+impl Operation {
+    /// The call in a well-formed [`Self::IfUnchanged`], and the time.
+    pub(crate) fn split_condition(&self) -> Option<(Call, Time)> {
+        let Self::IfUnchanged { since, data } = self else { return None };
+        let call = Call::decode(data).ok()?;
+        call.operation.resendable_file().map(|_| (call, *since))
     }
 }
 

@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use bftfs_fs::internals::{affected_files, charge, needed};
 use bftfs_fs::{Call, Errno, Ino, Lane, Operation, Outcome, Response};
 
-use crate::client::faults::FileFault;
+use crate::faults::FileFault;
 
 use super::cold::Way;
 use super::held::{Executed, Held};

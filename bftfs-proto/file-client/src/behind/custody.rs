@@ -17,7 +17,7 @@ use bftfs_proto::client::{Failure, How};
 use bftfs_proto::types::Mono;
 use bytes::Bytes;
 
-use crate::client::faults::FileFault;
+use crate::faults::FileFault;
 
 use super::answers::outcome_of;
 use super::held::SESSION;

@@ -9,7 +9,7 @@ use bftfs_proto::client::{Failure, How};
 use bftfs_proto::types::Mono;
 
 use crate::cache::AnswerStore;
-use crate::client::faults::FileFault;
+use crate::faults::FileFault;
 
 use super::log::Entry;
 use super::output::FileOutput;

@@ -16,7 +16,7 @@ use bftfs_fs::{Call, Errno, Ino, Operation, Outcome, Response, Time};
 use bftfs_proto::client::{Failure, How};
 
 use crate::cache::NoCache;
-use crate::client::faults::FileFault;
+use crate::faults::FileFault;
 
 use super::ending::Ending;
 use super::held::Held;

@@ -51,9 +51,9 @@ use bytes::Bytes;
 use crate::behind::WriteBehind;
 use crate::behind::output::FileOutput;
 use crate::cache::AnswerStore;
+use crate::faults::FileFault;
 
 use super::calls::{Notice, OpenId};
-use super::faults::FileFault;
 
 pub use self::snapshots::{is_of_snapshots, lists_snapshots};
 

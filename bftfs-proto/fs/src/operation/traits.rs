@@ -5,8 +5,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use super::{HistoryChange, HistoryQuestion, Operation, SetAttributes};
-use crate::attributes::{Ino, Time};
-use crate::call::Call;
+use crate::attributes::Ino;
 
 /// Size of a listing that is only read to update the time of last access. Any name fits.
 const TOUCH_BYTES: u32 = 512;
@@ -272,13 +271,6 @@ impl Operation {
             return None;
         };
         Some(ino)
-    }
-
-    /// The call in a well-formed [`Self::IfUnchanged`], and the time.
-    pub(crate) fn split_condition(&self) -> Option<(Call, Time)> {
-        let Self::IfUnchanged { since, data } = self else { return None };
-        let call = Call::decode(data).ok()?;
-        call.operation.resendable_file().map(|_| (call, *since))
     }
 
     /// Leaves of an operation that reads only the update of the time of last access.

@@ -17,7 +17,7 @@ use bftfs_proto::client::{Failure, How};
 use bftfs_proto::types::Mono;
 
 use crate::client::calls::{FileCall, OpenId};
-use crate::client::faults::FileFault;
+use crate::faults::FileFault;
 
 use super::jobs::{Job, Kind, State};
 use super::order::{Key, Name};

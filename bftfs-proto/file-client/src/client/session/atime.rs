@@ -17,7 +17,7 @@ use bftfs_proto::client::How;
 use bytes::Bytes;
 
 use crate::client::calls::ReadPolicy;
-use crate::client::faults::FileFault;
+use crate::faults::FileFault;
 
 use super::jobs::{Job, Kind};
 use super::order::{Key, Name};

@@ -10,7 +10,7 @@ use bftfs_proto::client::{Failure, How};
 use bytes::Bytes;
 
 use crate::client::calls::{FileCall, OpenId, ReadPolicy};
-use crate::client::faults::FileFault;
+use crate::faults::FileFault;
 
 use super::appends::Appended;
 use super::fences::is_change;

@@ -22,7 +22,7 @@ use core::ops::RangeInclusive;
 use bftfs_fs::{Call, Ino, LockNudge, LockQuestion, nudged_owner};
 
 use crate::client::calls::{Notice, OpenId};
-use crate::client::faults::FileFault;
+use crate::faults::FileFault;
 
 use super::{Answer, Step};
 

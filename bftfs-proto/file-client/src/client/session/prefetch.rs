@@ -23,7 +23,7 @@ use bftfs_proto::config::BULK_BYTES;
 use bftfs_proto::types::Mono;
 
 use crate::client::calls::{OpenId, PIECES_MAX};
-use crate::client::faults::FileFault;
+use crate::faults::FileFault;
 use crate::rate::RateMeter;
 
 use super::jobs::{Job, Kind};

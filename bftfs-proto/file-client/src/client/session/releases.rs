@@ -12,7 +12,7 @@ use alloc::vec::Vec;
 use bftfs_fs::{Ino, Operation, RELEASES_MAX};
 use bftfs_proto::client::How;
 
-use crate::client::faults::FileFault;
+use crate::faults::FileFault;
 
 use super::order::{Key, Waiter};
 use super::{Answer, DONE, Pending, RETRY_NANOS, SECOND_NANOS, Step, Timer, own_call};

@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 use bftfs_fs::{Ino, Operation, ROOT, Response};
 use bftfs_proto::client::How;
 
-use crate::client::faults::FileFault;
+use crate::faults::FileFault;
 
 use super::order::Key;
 use super::{Answer, DONE, MILLI_NANOS, Pending, RETRY_NANOS, Session, Step, Timer, own_call};

@@ -12,7 +12,7 @@ use alloc::vec::Vec;
 use bftfs_fs::{Ino, Operation, ROOT, Response};
 
 use crate::client::calls::OpenId;
-use crate::client::faults::FileFault;
+use crate::faults::FileFault;
 
 use super::jobs::{Change, Job, Kind, Writer};
 use super::order::Key;

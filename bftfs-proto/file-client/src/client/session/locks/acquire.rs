@@ -15,12 +15,12 @@ use bftfs_proto::client::{Failure, How};
 use bftfs_proto::types::Mono;
 
 use crate::client::calls::OpenId;
-use crate::client::faults::FileFault;
 use crate::client::session::order::Key;
 use crate::client::session::{
     Answer, DONE, INVALID, IO_ERROR, MILLI_NANOS, OWN_TICKETS, Pending, RETRY_NANOS, SECOND_NANOS,
     Step, Timer, call_of,
 };
+use crate::faults::FileFault;
 
 use super::pending::PATIENCE_NANOS;
 use super::{Asked, Due, Owner};

@@ -10,9 +10,9 @@ use bftfs_fs::{LockQuestion, Operation};
 use bftfs_proto::client::{Failure, How};
 
 use crate::client::calls::{Notice, OpenId};
-use crate::client::faults::FileFault;
 use crate::client::session::order::{Key, Waiter};
 use crate::client::session::{Answer, DONE, Pending, SECOND_NANOS, Step, Timer, own_call};
+use crate::faults::FileFault;
 
 use super::{Asked, Due, Owner, of_file};
 

@@ -7,9 +7,9 @@ use bftfs_fs::{Credentials, Errno, Ino, Operation, Response, Touch, access};
 use bftfs_proto::client::{Failure, How};
 use bftfs_proto::types::Mono;
 
-use crate::client::faults::FileFault;
 use crate::client::session::jobs::Job;
 use crate::client::session::{Answer, Pending, SECOND_NANOS, Step, call_of, own_call};
+use crate::faults::FileFault;
 
 use super::lane::{Candidate, FILE_BYTES_MAX};
 use super::plan::Plan;
