@@ -61,7 +61,8 @@ impl Sqlite {
 #[test]
 fn a_commit_of_sqlite_orders_only_its_fsyncs_and_names_and_a_query_nothing() {
     with_cluster(4, |lab| {
-        let mount = lab.mount("mnt", MountMode::default())?;
+        // On a busy machine, the timer of the log would send writes before each fsync.
+        let mount = lab.mount_with("mnt", MountMode::default(), &["-ocommit=3600"])?;
         for (mode, operations) in [("delete", 5), ("wal", 1)] {
             fs::create_dir(mount.point().join(mode))?;
             let mut db = Sqlite::open(&mount.point().join(mode).join("db"))?;
