@@ -62,12 +62,7 @@ impl Writer<'_> {
         returned: &[Ino],
     ) -> Outcome {
         let before = self.reader().holder().ok_or(Errno::ESTALE)?;
-        let (mut holder, express) = (before, layout::express_key(self.session));
-        if lane == Some(Lane::Express) {
-            (holder.executed, holder.last) = layout::load(self.tree, &express).unwrap_or_default();
-        }
-        let has_lanes = lane == Some(Lane::Express)
-            || has(self.tree, Feature::Lanes) && self.tree.contains(&express);
+        let (mut holder, has_lanes) = self.enter_lane(lane, before);
         let (mut refused, mut is_broken, mut calls) = (0, false, data.clone());
         let has_budget = has(self.tree, Feature::Budgets);
         let granted = self.tree.uncounted(|| self.reader().granted_rule());
@@ -96,7 +91,7 @@ impl Writer<'_> {
             }
             // The time is what the holder says, within what is possible.
             holder.last = Time::from(entry.time).max(after(holder.last)).min(self.now);
-            if has_lanes {
+            if has_lanes && !is_broken {
                 holder.last = holder.last.max(after(self.last_change(&call))).min(self.now);
             }
             holder.executed += 1;
@@ -114,11 +109,7 @@ impl Writer<'_> {
             refused += u32::from(outcome.is_err());
         }
         let executed = holder.executed;
-        if lane == Some(Lane::Express) {
-            layout::store(self.tree, &express, &(executed, holder.last));
-            (holder.executed, holder.last) = (before.executed, before.last);
-        }
-        self.save_holder(before, holder);
+        self.leave_lane(lane, before, holder);
         if has_budget {
             self.removals *= entries.len().clamp(1, SWEEPS_MAX);
         }
@@ -143,6 +134,25 @@ impl Writer<'_> {
             None => Response::Replayed { executed, refused, is_short },
             Some(_) => Response::LaneReplayed { executed, refused, is_short, time: self.now },
         })
+    }
+
+    /// The holder with the count and the time of a lane, and whether it uses both.
+    fn enter_lane(&self, lane: Option<Lane>, holder: Holder) -> (Holder, bool) {
+        let key = layout::express_key(self.session);
+        if lane != Some(Lane::Express) {
+            return (holder, has(self.tree, Feature::Lanes) && self.tree.contains(&key));
+        }
+        let (executed, last) = layout::load(self.tree, &key).unwrap_or_default();
+        (Holder { executed, last, ..holder }, true)
+    }
+
+    fn leave_lane(&mut self, lane: Option<Lane>, before: Holder, mut after: Holder) {
+        if lane == Some(Lane::Express) {
+            let key = layout::express_key(self.session);
+            layout::store(self.tree, &key, &(after.executed, after.last));
+            (after.executed, after.last) = (before.executed, before.last);
+        }
+        self.save_holder(before, after);
     }
 
     /// The latest ctime of the files of a logged call. The other lane may have set it, and a faulty

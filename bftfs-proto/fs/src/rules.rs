@@ -413,6 +413,7 @@ impl Admitted {
         self.show_subtree(tree, outcome)
     }
 
+    #[expect(clippy::too_many_lines, reason = "a table: one line for each response")]
     fn show_subtree(&self, tree: &Tree, mut outcome: Outcome) -> Outcome {
         let (Some(top), Ok(reply)) = (self.top, &mut outcome) else { return outcome };
         let hide = |ino: &mut Ino| {

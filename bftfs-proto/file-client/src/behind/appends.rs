@@ -401,14 +401,12 @@ impl WriteBehind {
         None
     }
 
-    /// The files with unconfirmed appends, and the `open` ones with a loss that no program can know
+    /// The files with unconfirmed appends, and the open ones with a loss that no program can know
     /// of. Each has the number of its losses before that.
-    pub(crate) fn unsettled_files(&self, open: impl Iterator<Item = Ino>) -> BTreeMap<Ino, u64> {
-        let mut files = self.appends.files();
-        if (self.appends.are_early() || !self.settings.write_behind) && !self.lost.is_seen() {
-            files.extend(open.filter(|ino| self.lost.is_unseen(*ino)));
-        }
-        files.into_iter().map(|ino| (ino, self.lost.count_seen(ino))).collect()
+    pub(crate) fn unsettled_files(&self, is_open: impl Fn(Ino) -> bool) -> BTreeMap<Ino, u64> {
+        let lost = self.lost.unpublishable(self.appends.are_early()).filter(|ino| is_open(*ino));
+        let files = self.appends.files().into_iter().chain(lost);
+        files.map(|ino| (ino, self.lost.count_known(ino))).collect()
     }
 
     /// Completes `ticket` once the present appends to a file are executed or lost.

@@ -98,23 +98,29 @@ impl WriteBehind {
             awaited_by: (!returns_early && !self.settings.write_behind).then_some(ticket),
             is_in_doubt: false,
         };
-        let prefix = Prefix(Some(lane), position + 1);
-        if entry.awaited_by.is_some() {
-            self.uncommitted.add(prefix, &entry.call.operation, &entry.files);
-        }
+        (held.until, held.changes) = (position + 1, held.changes + 1);
         self.ages.note(self.now, written);
-        self.custodies.new_names.note(&entry, &self.log);
-        held.until = self.log.push(lane, entry, self.now);
-        held.changes += 1;
-        self.terms.clock.used(time);
-        self.credit.changed();
-        self.credit.used(bytes as u64);
-        self.make_room();
+        let prefix = self.add_to_log(lane, entry);
         if returns_early {
             return Some(outcome);
         }
         self.wait_for(prefix, Waiting::Answer { ticket, outcome, since });
         None
+    }
+
+    /// Returns the part of the log that ends with the entry.
+    fn add_to_log(&mut self, lane: Lane, entry: Entry) -> Prefix {
+        let prefix = Prefix(Some(lane), entry.position + 1);
+        if entry.awaited_by.is_some() {
+            self.uncommitted.add(prefix, &entry.call.operation, &entry.files);
+        }
+        self.custodies.new_names.note(&entry, &self.log);
+        self.terms.clock.used(entry.time);
+        self.credit.changed();
+        self.credit.used(entry.bytes as u64);
+        self.log.push(lane, entry, self.now);
+        self.make_room();
+        prefix
     }
 
     /// The lane for a change of this size, and whether the link carries it in time. `None` if it
@@ -133,7 +139,8 @@ impl WriteBehind {
         let main = self.log.lane(Lane::Main).bytes;
         let is_express = lane == Lane::Express;
         let is_carried = is_express || self.pace.carries(self.now, main + size_in_log(bytes));
-        let is_in_turn = is_express || self.blocked.is_empty();
+        // A blocked change may wait for the express lane to drain. The main one drains behind it.
+        let is_in_turn = self.blocked.is_empty() || is_express && self.log.is_congested();
         let is_full = self.log.rewrites_much(lane) || !is_carried && main > 0;
         (is_in_turn && !is_full).then_some((lane, is_carried))
     }

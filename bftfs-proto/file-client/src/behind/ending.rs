@@ -68,7 +68,7 @@ impl WriteBehind {
     pub(super) fn end_delegations(&mut self, ending: Ending, known: &dyn AnswerStore) {
         let entries = self.log.clear(ending == Ending::Refused);
         if self.settings.write_behind {
-            self.note_losses(self.losses_among(entries.iter()));
+            self.note_losses(self.losses_among(&entries.iter()));
         }
         // The replicas may still keep these orphans. Only the mount knows which are open again, so
         // it is told, and releases the others.

@@ -176,13 +176,18 @@ impl Log {
         Some(Prefix(Some(place.lane), place.last_durable? + 1)).filter(|it| !self.is_past(*it))
     }
 
+    /// Whether the main lane has more than a small change should wait for.
+    pub(super) const fn is_congested(&self) -> bool {
+        self.lane(Lane::Main).bytes > EXPRESS_BYTES_MAX
+    }
+
     /// The lane for a change of these files and of this size. `None` if it has to wait for an
     /// answer. Unless it `may_overtake`, it takes the express lane only to follow its files.
     pub(super) fn choose(&self, files: &[Ino], bytes: usize, may_overtake: bool) -> Option<Lane> {
         let is_in =
             |lane| files.iter().filter_map(|ino| self.places.get(ino)).any(|it| it.lane == lane);
         let fits = self.lane(Lane::Express).bytes + size_in_log(bytes) <= EXPRESS_BYTES_MAX;
-        let gains = self.has_lanes == Some(true) && self.lane(Lane::Main).bytes > EXPRESS_BYTES_MAX;
+        let gains = self.has_lanes == Some(true) && self.is_congested();
         match (is_in(Lane::Main), is_in(Lane::Express)) {
             (is_in_both, true) => (fits && !is_in_both).then_some(Lane::Express),
             (false, false) if fits && gains && may_overtake => Some(Lane::Express),
@@ -209,8 +214,7 @@ impl Log {
         self.lanes.iter().all(|lane| lane.is_broken || lane.is_idle())
     }
 
-    /// Adds a change, and returns the position after it.
-    pub(super) fn push(&mut self, lane: Lane, entry: Entry, now: Mono) -> u64 {
+    pub(super) fn push(&mut self, lane: Lane, entry: Entry, now: Mono) {
         for ino in &entry.files {
             let new = Place { lane, last: 0, last_durable: None };
             let place = self.places.entry(*ino).or_insert(new);
@@ -219,7 +223,6 @@ impl Log {
         }
         self.lane_mut(lane).push(entry, now);
         self.end += 1;
-        self.end
     }
 
     /// When a lane must be sent.

@@ -51,6 +51,8 @@ pub(super) struct Lost {
     untold: BTreeSet<Ino>,
     /// Those of them that nobody has even asked about.
     unseen: BTreeSet<Ino>,
+    /// Files of which only writes and attributes were lost, and no program has had EIO for that.
+    incomplete: BTreeSet<Ino>,
     /// How often each file lost changes, whoever was told.
     counts: BTreeMap<Ino, u64>,
     /// How often changes in the log were lost. Any file may depend on those.
@@ -71,18 +73,22 @@ impl Lost {
         self.counts.get(&ino).copied().unwrap_or(0)
     }
 
-    /// The same without a loss that nobody has asked about, which stays so.
-    pub(super) fn count_seen(&self, ino: Ino) -> u64 {
-        self.counts.get(&ino).map_or(0, |count| count - u64::from(self.is_unseen(ino)))
+    /// The same without a loss that its programs cannot know of, which stays so.
+    pub(super) fn count_known(&self, ino: Ino) -> u64 {
+        let is_news = self.unseen.contains(&ino) || self.incomplete.contains(&ino);
+        self.counts.get(&ino).map_or(0, |count| count - u64::from(is_news))
     }
 
-    pub(super) fn is_unseen(&self, ino: Ino) -> bool {
-        self.unseen.contains(&ino)
+    /// The files whose next rename, link or change of attributes fails while they are open.
+    /// `with_unseen` adds all that nobody has asked about since a loss.
+    pub(super) fn unpublishable(&self, with_unseen: bool) -> impl Iterator<Item = Ino> {
+        self.incomplete.iter().chain(self.unseen.iter().filter(move |_| with_unseen)).copied()
     }
 
     /// Whether changes of a file were lost and nobody was told yet.
     pub(super) fn tell(&mut self, ino: Ino) -> bool {
         self.unseen.remove(&ino);
+        self.incomplete.remove(&ino);
         self.untold.remove(&ino)
     }
 
@@ -126,6 +132,11 @@ impl WriteBehind {
         self.lost.of_log + self.lost.counts.get(&ino).copied().unwrap_or(0)
     }
 
+    /// Whether a call has to fail because it would promise lost writes of a file. Only one does.
+    pub(crate) fn tell_incomplete(&mut self, ino: Ino) -> bool {
+        self.lost.incomplete.remove(&ino)
+    }
+
     /// Whether this request is a change from a session that has ended with locks. It should be
     /// withdrawn: the client would send it in the next one, which has none of them.
     #[must_use]
@@ -146,14 +157,14 @@ impl WriteBehind {
 
     /// The first changes of a lane were in a log whose answer is lost. They may have been refused.
     pub(super) fn doubt_first(&mut self, lane: Lane, count: usize) {
-        let losses = self.losses_among(self.log.lane(lane).entries().take(count));
+        let losses = self.losses_among(&self.log.lane(lane).entries().take(count));
         self.note_losses(losses);
     }
 
     /// What is lost with these entries, in each delegation.
     pub(super) fn losses_among<'a>(
         &self,
-        entries: impl Iterator<Item = &'a Entry> + Clone,
+        entries: &(impl Iterator<Item = &'a Entry> + Clone),
     ) -> Vec<Loss> {
         let loss = |(last, held): (&Ino, &Held)| {
             let own = entries.clone().filter(|entry| entry.last == *last && entry.is_durable);
@@ -184,6 +195,7 @@ impl WriteBehind {
     /// waits could publish this one incomplete.
     pub(super) fn note_loss_of(&mut self, ino: Ino, loss: Loss, cause: String) {
         self.report(loss, Some(cause));
+        self.lost.incomplete.insert(ino);
         self.fail_flushes(|flushed| [ino, ROOT, Ino(0)].contains(&flushed));
         self.fail_changes(|changed| changed == ino);
     }

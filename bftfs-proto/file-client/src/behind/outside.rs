@@ -58,7 +58,9 @@ impl WriteBehind {
             _ => None,
         };
         match found {
-            Some(Ok(Response::Attributes(found))) if found.nlink > 0 => {
+            Some(Ok(Response::Attributes(found)))
+                if found.nlink > 0 && !self.uncommitted.has(ino, &self.log) =>
+            {
                 Some(Ok(Response::Attributes(found)))
             }
             _ => self.leave_to_replicas(from, submission),

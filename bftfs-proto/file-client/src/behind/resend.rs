@@ -138,10 +138,10 @@ impl Resends {
         }
         let files = operation.files()?;
         let mut all = self.queues.values().map(|queue| &self.held[&queue.last]);
-        match all.find(|held| files.iter().any(|ino| held.ranges.contains(*ino))) {
-            Some(held) => Some(affected_files(held.tree(), operation)),
-            None => is_of_locks(operation).then_some(files),
-        }
+        let uses = all.any(|held| files.iter().any(|ino| held.ranges.contains(*ino)));
+        (uses || is_of_locks(operation)).then(|| {
+            self.held.values().flat_map(|held| affected_files(held.tree(), operation)).collect()
+        })
     }
 
     /// Keeps delegations that have ended. Nothing was changed in one that came after a loss.
@@ -220,7 +220,7 @@ impl WriteBehind {
                 Ok(Err(Errno::ESTALE)) => self.lose_conditional(ino, CONFLICT),
                 Ok(Err(Errno::EOPNOTSUPP)) => self.lose_conditional(ino, OLD_LEVEL),
                 Ok(Err(errno)) => {
-                    self.lose_resends(ino, format!("the replicas refused them: {errno}"))
+                    self.lose_resends(ino, format!("the replicas refused them: {errno}"));
                 }
                 Err(Failure::Refused) => self.lose_resends(ino, Failure::Refused.to_string()),
                 Err(failure) => self.lose_resends(ino, format!("{UNKNOWN}: {failure}")),

@@ -165,7 +165,7 @@ impl WriteBehind {
                 return self.leave_to_replicas(last, submission);
             }
         }
-        let Some(outcome) = held.read(last, &call, self.terms.clock.time(self.now)) else {
+        let Some(mut outcome) = held.read(last, &call, self.terms.clock.time(self.now)) else {
             return match held.leads_outside(&call.operation) {
                 Some(ino) => self.look_outside(submission, ino),
                 None => self.change(last, submission, call),
@@ -176,8 +176,12 @@ impl WriteBehind {
             let bytes = held.unread.min(data.len() as u64);
             held.unread -= bytes;
             self.credit.used(bytes);
-        } else if let Ok(Response::Entries { entries, .. }) = &outcome {
+        } else if let Ok(Response::Entries { entries, .. }) = &mut outcome {
             held.absent.listed(entries);
+            // As the replicas omit those of delegated files. `.` always has them.
+            for entry in entries.iter_mut().filter(|entry| entry.name != ".") {
+                entry.attributes.take_if(|_| self.uncommitted.has(entry.ino, &self.log));
+            }
         }
         Some(outcome)
     }

@@ -22,7 +22,8 @@ struct Change {
     names: Vec<(Ino, Bytes)>,
 }
 
-/// See the module. There are no more than calls that wait or were given up.
+/// See the module. There are no more than calls that wait or were given up. A listing that waits
+/// counts as one.
 #[derive(Debug, Default)]
 pub(super) struct Uncommitted(Vec<Change>);
 
@@ -61,6 +62,16 @@ impl Uncommitted {
         let is_seen = |change: &&Change| {
             change.names.iter().any(sees) || change.files.iter().any(|ino| files.contains(ino))
         };
-        Some((self.0.iter().rfind(is_seen)?.prefix, files))
+        let prefix = self.0.iter().rfind(is_seen)?.prefix;
+        // Otherwise new names could keep it waiting for ever.
+        if sees_all_names {
+            self.add(prefix, operation, &files);
+        }
+        Some((prefix, files))
+    }
+
+    /// Whether the attributes of a file may show such a change.
+    pub(super) fn has(&self, ino: Ino, log: &Log) -> bool {
+        self.0.iter().any(|change| change.files.contains(&ino) && !log.is_past(change.prefix))
     }
 }

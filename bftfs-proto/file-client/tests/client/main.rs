@@ -13,6 +13,7 @@ mod dropping;
 #[expect(dead_code, reason = "the tests of the file service use the rest")]
 #[path = "../../../fs/tests/fs/harness.rs"]
 mod harness;
+mod incomplete;
 mod input;
 mod late;
 mod locks;

@@ -16,14 +16,14 @@ fn append(ino: Ino, text: &'static str) -> Operation {
 }
 
 /// The link fails, and these calls return all the same. Their log is on its way.
-fn cut_off(rig: &mut Rig, calls: impl IntoIterator<Item = FileCall>) {
+pub(crate) fn cut_off(rig: &mut Rig, calls: impl IntoIterator<Item = FileCall>) {
     rig.hold(ALL);
     calls.into_iter().for_each(|call| drop(rig.call(0, call).unwrap()));
     rig.pass(SECOND);
 }
 
 /// Closes a file once the link is back. Returns the result and the contents.
-fn finish(rig: &mut Rig, file: File) -> (bftfs_fs::Outcome, bytes::Bytes) {
+pub(crate) fn finish(rig: &mut Rig, file: File) -> (bftfs_fs::Outcome, bytes::Bytes) {
     let close = rig.start(0, file.flush(1));
     rig.resume();
     let result = rig.outcome(close);
@@ -40,9 +40,9 @@ fn writes_and_attributes_are_sent_again() {
         let chmod = initialize(file, fs::chmod(file.ino, 0o600));
         cut_off(&mut rig, [attribute, file.change(writes), chmod]);
         if expires {
-            rig.expire_session(0)
+            rig.expire_session(0);
         } else {
-            rig.reclaim(top)
+            rig.reclaim(top);
         }
         assert_eq!(finish(&mut rig, file), (DONE, "aXcd".into()));
         assert_eq!(attributes(rig.call(1, stat(file.ino))).mode, 0o600);
@@ -106,18 +106,6 @@ fn calls_that_wait_get_their_true_results_after_the_writes() {
 }
 
 #[test]
-fn a_rename_does_not_publish_a_file_whose_writes_are_lost() {
-    let (mut rig, top, file) = scene(LEVEL);
-    cut_off(&mut rig, [file.write("data")]);
-    let renames = rig.start(0, plain(fs::rename((top, "f"), (top, "g"), RenameMode::Replace)));
-    rig.reclaim(top);
-    rig.outside(fs::chmod(file.ino, 0o600)).unwrap();
-    assert_eq!(finish(&mut rig, file), (EIO, "".into()));
-    assert_eq!(rig.outcome(renames), EIO);
-    assert_eq!(rig.outside(fs::lookup(top, "g")), Err(Errno::ENOENT));
-}
-
-#[test]
 fn a_log_whose_reply_was_lost_is_not_repeated() {
     for has_record in [true, false] {
         let (mut rig, _, file) = scene(LEVEL);
@@ -125,9 +113,9 @@ fn a_log_whose_reply_was_lost_is_not_repeated() {
         let [log] = rig.held();
         rig.execute(log);
         if has_record {
-            rig.expire_session(0)
+            rig.expire_session(0);
         } else {
-            rig.lose_session(0)
+            rig.lose_session(0);
         }
         assert_eq!(finish(&mut rig, file), (if has_record { DONE } else { EIO }, "once".into()));
     }
@@ -205,39 +193,6 @@ fn no_log_is_executed_ahead_of_an_empty_one_that_is_lost() {
     assert_eq!(finish(&mut rig, file).0, DONE);
     assert_eq!(attributes(rig.call(1, stat(file.ino))).size, 20_000);
     assert!(rig.outcome(makes).is_ok());
-}
-
-#[test]
-fn the_first_change_that_would_publish_a_file_after_its_loss_fails() {
-    let changes: [fn(Ino, Ino) -> Operation; 3] = [
-        |top, _| fs::rename((top, "f"), (top, "g"), RenameMode::Replace),
-        |top, ino| fs::link(ino, top, "g"),
-        |_, ino| fs::chmod(ino, 0o444),
-    ];
-    for change in changes {
-        let (mut rig, top, file) = scene(5);
-        cut_off(&mut rig, [file.write("data")]);
-        rig.reclaim(top);
-        rig.resume();
-        assert_eq!(rig.call(0, plain(change(top, file.ino))), EIO);
-        assert_eq!(rig.outside(fs::lookup(top, "g")), Err(Errno::ENOENT));
-    }
-}
-
-#[test]
-fn an_unlock_that_waits_for_lost_writes_fails() {
-    for earlier_locks in [0, 1] {
-        let (mut rig, _, file) = scene(LEVEL);
-        for _ in 0..earlier_locks {
-            [file.lock(1), file.unlock(1)].into_iter().for_each(|call| drop(rig.call(0, call)));
-        }
-        rig.call(0, file.lock(1)).unwrap();
-        cut_off(&mut rig, [file.write("data")]);
-        let unlock = rig.start(0, file.unlock(1));
-        rig.expire_session(0);
-        rig.resume();
-        assert_eq!((rig.outcome(unlock), rig.sent(kind!(TakeCustody))), (EIO, earlier_locks));
-    }
 }
 
 #[test]

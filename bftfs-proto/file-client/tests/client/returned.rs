@@ -1,7 +1,7 @@
 //! On a default mount, what has returned is at the replicas.
 
 use bftfs_file_client::{FileCall, OpenId};
-use bftfs_fs::{Ino, LEVEL, Lane, Operation, ROOT, RenameMode};
+use bftfs_fs::{Ino, LEVEL, Lane, Operation, ROOT, RenameMode, Response};
 
 use crate::harness as fs;
 use crate::rig::calls::*;
@@ -159,4 +159,78 @@ fn a_creator_that_only_reads_waits_for_its_attributes_since_its_close_reports_no
     let (open, call) = (OpenId(rig.number()), as_root(create(top, "g")));
     let ino = attributes(rig.call(0, FileCall::Open { open, call, writes: false })).ino;
     assert!(waits(&mut rig, initialize(File { at: 0, open, ino }, fs::chmod(ino, 0o600))));
+}
+
+fn append(ino: Ino, data: Vec<u8>) -> Operation {
+    Operation::Write { ino, offset: 0, append: true, data: data.into() }
+}
+
+/// Two programs make names in a directory, each one after the other. A third lists it.
+#[test]
+fn a_listing_does_not_starve_beside_two_creators() {
+    let (mut rig, top, _) = scene(LEVEL);
+    rig.hold(kind!(LaneLog));
+    let make = |rig: &mut Rig| {
+        let name = format!("n{}", rig.number());
+        rig.start(0, plain(fs::symlink(top, &name, "x")))
+    };
+    let mut creators = [make(&mut rig), make(&mut rig)];
+    let lists = rig.start(0, plain(fs::readdir(top, 0, 999)));
+    let mut made = 0;
+    for _ in 0..100 {
+        rig.round_trip();
+        for creator in &mut creators {
+            if rig.result(*creator).is_some() {
+                (*creator, made) = (make(&mut rig), made + 1);
+            }
+        }
+    }
+    assert!(rig.result(lists).is_some(), "it still waits after {made} later calls have returned");
+}
+
+/// A logger has got into the express lane. Another program appends a large record to its file.
+#[test]
+fn a_large_write_beside_a_logger_does_not_stop_the_mount() {
+    let (mut rig, top, large) = scene(LEVEL);
+    let (log, other) = (rig.create(0, top, "log"), rig.create(0, top, "other"));
+    let second = rig.open(0, log.ino);
+    congest(&mut rig, large);
+    rig.create(0, top, "first in the express lane");
+    rig.hold(kind!(LaneLog));
+    let line = log.change([append(log.ino, b"line".into())]);
+    let mut logs = rig.start(0, line.clone());
+    let record = rig.start(0, second.change([append(log.ino, vec![b'x'; 30_000])]));
+    let mut later = None;
+    for round in 0..100 {
+        if rig.result(logs).is_some() {
+            logs = rig.start(0, line.clone());
+        }
+        rig.round_trip();
+        rig.pass(SECOND / 100);
+        if round == 5 {
+            later = Some(
+                [other.write("x"), plain(fs::mkdir(top, "e", 0o777))].map(|it| rig.start(0, it)),
+            );
+        }
+    }
+    assert!(rig.sent(|it| matches!(it, Operation::LaneLog { lane: Lane::Express, .. })) > 0);
+    let [writes, makes] = later.unwrap();
+    assert_eq!([record, writes, makes].map(|it| rig.result(it).is_some()), [true; 3]);
+}
+
+#[test]
+fn a_listing_does_not_show_a_truncation_that_is_then_dropped() {
+    let (mut rig, top, file) = scene(LEVEL);
+    [file.write("old contents"), file.flush(1)]
+        .into_iter()
+        .for_each(|it| drop(rig.call(0, it).unwrap()));
+    rig.hold(kind!(LaneLog));
+    let cuts = rig.start(0, plain(truncate(file.ino, 0)));
+    let lists = rig.start(0, plain(fs::readdir(top, 0, 999)));
+    rig.cancel(0, cuts);
+    rig.reclaim(top);
+    rig.resume();
+    let Ok(Response::Entries { entries, .. }) = rig.outcome(lists) else { panic!() };
+    let listed = entries.iter().find(|it| it.name == "f").unwrap().attributes.map(|it| it.size);
+    assert_eq!((listed, attributes(rig.call(0, stat(file.ino))).size), (None, 12));
 }

@@ -19,6 +19,7 @@ use bftfs_proto::types::Mono;
 use crate::client::calls::{FileCall, OpenId};
 use crate::faults::FileFault;
 
+use super::fences::is_change;
 use super::jobs::{Job, Kind, State};
 use super::order::{Key, Name};
 use super::{Answer, DONE, IO_ERROR, Pending, Step, attributes, call_of};
@@ -41,6 +42,8 @@ fn directory_of(operation: &Operation) -> Option<Ino> {
 pub(super) struct Appended {
     /// The files that had some when it began, each with the number of its known losses.
     files: BTreeMap<Ino, u64>,
+    /// How often the client had lost changes of any file then.
+    losses: Option<u64>,
     /// What it still has to look up, and to wait for.
     names: Vec<Name>,
     awaited: Vec<Ino>,
@@ -188,7 +191,7 @@ impl Step<'_> {
     /// What a new call may have to wait for, if it finds a file by a name or gives it one.
     pub(super) fn appended_before(&self, call: &FileCall) -> Appended {
         if matches!(call, FileCall::List { .. }) && self.behind.appends.batching.is_some() {
-            let files = self.behind.unsettled_files(core::iter::empty());
+            let files = self.behind.unsettled_files(|_| false);
             return Appended { files, ..Appended::default() };
         }
         let (FileCall::Plain(call)
@@ -199,12 +202,28 @@ impl Step<'_> {
         else {
             return Appended::default();
         };
-        let files = self.behind.unsettled_files(self.session.files.open.keys().copied());
-        let mut appended = Appended { files, ..Appended::default() };
+        self.unsettled_before(&call.operation)
+    }
+
+    /// Whether writes were lost while a change has waited. It then has to look at its files again.
+    pub(super) fn is_behind_loss(&self, job: &mut Job) -> bool {
+        let losses = self.behind.losses_around(ROOT);
+        let is_behind = job.appended.losses.is_some_and(|before| before != losses)
+            && matches!(job.kind, Kind::Plain | Kind::Initialize(_) | Kind::Remove(..))
+            && is_change(&job.call.operation);
+        if is_behind {
+            job.appended = self.unsettled_before(&job.call.operation);
+        }
+        is_behind
+    }
+
+    fn unsettled_before(&self, operation: &Operation) -> Appended {
+        let files = self.behind.unsettled_files(|ino| self.session.files.open.contains_key(&ino));
+        let losses = Some(self.behind.losses_around(ROOT));
+        let mut appended = Appended { files, losses, ..Appended::default() };
         if appended.files.is_empty() {
             return appended;
         }
-        let operation = &call.operation;
         if let Operation::Rename { parent, name, new_parent, new_name, mode, .. } = operation {
             appended.names.push((*parent, name.clone()));
             if *mode == RenameMode::Exchange {
@@ -254,6 +273,7 @@ impl Step<'_> {
             && !matches!(job.call.operation, Operation::Lookup { .. } | Operation::Unlink { .. })
             && self.behind.losses(ino) > known
         {
+            self.behind.tell_incomplete(ino);
             return self.conclude(job, IO_ERROR);
         }
         self.advance(job);

@@ -291,6 +291,9 @@ impl Step<'_> {
 
     /// Sends the operation of a job.
     pub(super) fn perform(&mut self, mut job: Box<Job>) {
+        if self.is_behind_loss(&mut job) {
+            return self.advance(job);
+        }
         match &job.kind {
             &Kind::Created { open, writes, found } => {
                 return self.created(job, (open, writes), found);

@@ -28,7 +28,8 @@ impl Step<'_> {
         if !self.session.locks.owners.contains_key(&owner) {
             return self.session.complete(ticket, DONE);
         }
-        let close = Close { result: DONE, unmarked: Vec::new(), appended: None };
+        let result = if self.behind.tell_incomplete(owner.ino) { IO_ERROR } else { DONE };
+        let close = Close { result, unmarked: Vec::new(), appended: None };
         self.session.locks.closes.insert(ticket, close);
         self.unlock(owner, call, Some(ticket));
     }
