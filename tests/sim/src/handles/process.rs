@@ -151,7 +151,8 @@ impl<'a> Process<'a> {
     /// Lets an outage begin here. Returns how long it lasts, if one does.
     pub(super) fn tempt(&self, point: Point) -> Option<u64> {
         let (now, mut kernel) = (self.now(), self.kernel());
-        let end = kernel.troubles.reach(now, self.mount, point)?;
+        let moment = (now, kernel.last_number);
+        let end = kernel.troubles.reach(moment, self.mount, point)?;
         // Otherwise only packets were lost, and new requests overtake those that are repeated.
         if kernel.rng.bool() {
             kernel.delay(end, self.mount, Command::Reconnect);

@@ -52,6 +52,8 @@ pub(super) struct Outage {
     pub(super) time: Range<u64>,
     /// Until then its requests still arrive, and only the replies are lost.
     pub(super) heard_until: u64,
+    /// The calls up to this number began before it, even if in the same nanosecond.
+    pub(super) last_before: u64,
     /// Neither its timers nor its programs run.
     pub(super) sleeps: bool,
     pub(super) dies_at: Option<u64>,
@@ -139,7 +141,12 @@ impl Troubles {
     }
 
     /// A program has come to a point. Returns the end of the outage, if that begins now.
-    pub(super) fn reach(&mut self, now: u64, mount: usize, point: Point) -> Option<u64> {
+    pub(super) fn reach(
+        &mut self,
+        (now, last_before): (u64, u64),
+        mount: usize,
+        point: Point,
+    ) -> Option<u64> {
         let (_, left, lasts) = self.planned.as_mut().filter(|it| self.are_on && it.0 == point)?;
         if *left > 0 {
             *left -= 1;
@@ -154,7 +161,7 @@ impl Troubles {
             Absence::Death(after) => (0, false, Some(start + after)),
         };
         let heard_until = end.min(start + heard);
-        let outage = Outage { mount, time: start..end, heard_until, sleeps, dies_at };
+        let outage = Outage { mount, time: start..end, heard_until, last_before, sleeps, dies_at };
         (self.planned, self.outage) = (None, Some(outage));
         self.last_end = self.last_end.max(Some(end)).max(dies_at.map(|at| at + RECLAIMED_NANOS));
         Some(end)

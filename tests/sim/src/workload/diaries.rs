@@ -342,7 +342,7 @@ impl Workload for DiariesLoad {
     }
 
     fn excuse(&mut self, mount: u32) {
-        self.excused.entry(mount.into()).or_insert(self.calls.moment());
+        self.excused.entry(mount.into()).or_insert_with(|| self.calls.moment());
     }
 
     fn is_far(&self) -> bool {

@@ -82,6 +82,11 @@ impl Deed {
         self.ended.order < other.began.order
     }
 
+    /// Whether it began when no request of its mount arrived any more.
+    const fn is_unheard(&self, outage: &Outage) -> bool {
+        outage.heard_until <= self.began.at && outage.last_before < self.began.order
+    }
+
     fn is_append(&self) -> bool {
         matches!(self.effects[..], [(Part::End(_), _)])
     }
@@ -271,7 +276,7 @@ impl<'a> Judge<'a> {
             other.result.is_ok() && first.is_some_and(|it| it.ended.at < outage.time.end)
         };
         (deed.kind == Kind::Early && deed.result.is_ok() && !deed.is_append())
-            && outage.heard_until <= deed.began.at
+            && deed.is_unheard(outage)
             && self.conflicts(deed).any(|other| deed.precedes(other) && is_at_quorum(other))
     }
 
@@ -311,7 +316,7 @@ impl<'a> Judge<'a> {
     fn kept(&mut self, deed: &'a Deed) {
         let Some(outage) = self.outage(deed).filter(|_| deed.result.is_ok()) else { return };
         let is_early = deed.kind == Kind::Early && deed.ended.at < outage.time.end;
-        let is_unheard = outage.heard_until <= deed.began.at;
+        let is_unheard = deed.is_unheard(outage);
         let is_unanswered = (outage.time.start..outage.heard_until).contains(&deed.began.at);
         let cases = [
             (Case::SentAgain, is_early && is_unheard && self.is_caught(deed, true)),
