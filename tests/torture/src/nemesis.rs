@@ -45,10 +45,14 @@ impl<'a> Nemesis<'a> {
         self.cluster.clock.now() + pause < self.until || self.is_busy.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn follow(&self, lane: &[Step]) -> Result<()> {
+    /// Calls `before` with a mount just before that is killed, stopped or cut off.
+    pub(crate) fn follow(&self, lane: &[Step], before: impl Fn(usize) -> Result<()>) -> Result<()> {
         let followed = lane.iter().try_for_each(|step| {
             self.pause(step.pause_ms);
             let is_due = step.fault.is_awaited() || self.cluster.clock.now() < self.until;
+            if let (true, Fault::Mount(mount, _)) = (is_due, &step.fault) {
+                before(*mount)?;
+            }
             if is_due { self.make(&step.fault, step.length_ms) } else { Ok(()) }
         });
         if is_awaited(lane) {

@@ -7,6 +7,7 @@ use std::{mem, thread};
 
 use anyhow::{Result, anyhow, bail, ensure};
 use fastrand::Rng;
+use parking_lot::Mutex;
 use serde::Serialize;
 
 use crate::agent::Agent;
@@ -211,6 +212,9 @@ impl<'a> Run<'a> {
                 workers.push((job, Agent::start(cluster, mount)?));
             }
         }
+        let last = (0..MOUNTS.len()).map(|mount| Agent::start(cluster, mount).map(Mutex::new));
+        let last = last.collect::<Result<Vec<_>>>()?;
+        let before = |mount: usize| round.change_last(&mut last[mount].lock());
         let results: Vec<_> = thread::scope(|scope| {
             let mut threads = Vec::new();
             for (job, agent) in &mut workers {
@@ -218,10 +222,11 @@ impl<'a> Run<'a> {
                 let goes_on_after = |pause| nemesis.goes_on_after(pause);
                 threads.push(scope.spawn(move || round.work(job, agent, random, goes_on_after)));
             }
-            threads.extend(lanes.iter().map(|lane| scope.spawn(|| nemesis.follow(lane))));
+            threads.extend(lanes.iter().map(|lane| scope.spawn(|| nemesis.follow(lane, before))));
             threads.into_iter().map(thread::ScopedJoinHandle::join).collect()
         });
-        for (_, agent) in &mut workers {
+        let workers = workers.into_iter().map(|(_, agent)| agent);
+        for mut agent in workers.chain(last.into_iter().map(Mutex::into_inner)) {
             self.report.count_work(&agent.calls);
             self.calls.append(&mut agent.calls);
         }

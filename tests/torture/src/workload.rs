@@ -3,6 +3,7 @@
 //! ```text
 //! round-N/tree-N/     trees, each a new directory
 //! round-N/large-N/    large files, each in a new directory
+//! round-N/last-N/     one change, just before its mount is killed, stopped or cut off
 //! round-N/shared/     lists, registers, a database and trees that all mounts change
 //! round-N/NAME/       the same, changed by one mount and seldom read by others
 //! round-N-NAME/       a database of one mount, which another visits
@@ -71,6 +72,8 @@ pub(crate) struct Round {
     ids: AtomicU32,
     /// The trees that others know of.
     trees: Mutex<Vec<String>>,
+    /// What was changed just before a fault.
+    last: Mutex<Vec<(Kind, String)>>,
     /// The large files of each mount.
     large: [Mutex<Vec<large::LargeFile>>; MOUNTS.len()],
     cases: cases::Cases,
@@ -83,12 +86,13 @@ pub(crate) struct Round {
 
 impl Round {
     pub(crate) fn new(number: usize, waits: bool) -> Self {
-        let (trees, large, snapshots, alone, has_killed) = Default::default();
+        let (trees, last, large, snapshots, alone, has_killed) = Default::default();
         Self {
             number,
             waits,
             ids: AtomicU32::new(1),
             trees,
+            last,
             large,
             cases: cases::Cases::default(),
             snapshots,
@@ -142,6 +146,20 @@ impl Round {
         Ok(())
     }
 
+    /// Makes a change in a new directory, which is delegated. Other programs seldom have one
+    /// that has returned within the last moments before a fault.
+    pub(crate) fn change_last(&self, agent: &mut Agent<'_>) -> Result<()> {
+        let id = self.id();
+        let (place, kind) = (format!("last-{id}"), PLAIN[id as usize % PLAIN.len()]);
+        let directory = self.place(&place);
+        if agent.call(Kind::Directory, &directory, Action::Make)?.succeeded() {
+            let path = if kind == Kind::Names { directory } else { self.path(&place, kind) };
+            agent.call(kind, &path, Action::Change { id, sync: false, wait: false })?;
+            self.last.lock().push((kind, path));
+        }
+        Ok(())
+    }
+
     /// When all faults are mended: syncs every mount, and reads everything through every mount.
     pub(crate) fn audit(&self, agents: &mut [Agent<'_>]) -> Result<()> {
         for agent in agents.iter_mut() {
@@ -158,6 +176,9 @@ impl Round {
             }
             for kind in LOCKED {
                 agent.insist(kind, &self.path(SHARED, kind), Action::Inspect)?;
+            }
+            for (kind, path) in self.last.lock().iter() {
+                agent.insist(*kind, path, Action::Inspect)?;
             }
             for database in self.visited() {
                 agent.insist(Kind::Database, &database, Action::Inspect)?;
