@@ -58,9 +58,10 @@ impl RunHistory {
         replay: &Replay<S>,
     ) -> Result<(), Violation> {
         let ends: BTreeMap<Digest, Seq> = histories(decided).zip((1..).map(Seq)).collect();
-        // These complete nothing: the client has the read ordered. Not so the empty read, which
-        // asks for the record of an expired session.
-        let refusals = [Answer::NotRead, Answer::NoSession].map(|answer| answer.digest(cluster));
+        // These complete nothing: the client has the read ordered. But to an empty read,
+        // `NoSession` says that its session has left no record.
+        let [not_read, no_session] =
+            [Answer::NotRead, Answer::NoSession].map(|it| it.digest(cluster));
         let mut answers = BTreeMap::new();
         for (id, said @ Said { client, tag, basis, digest, known, .. }) in &self.replies.said {
             let named = match basis.phase {
@@ -73,7 +74,8 @@ impl RunHistory {
             let is_true = if let Tag::Read(session, _) = *tag {
                 let arrivals = self.replies.reads.get(&(*id, *client, *tag));
                 let is_inquiry = arrivals.is_some_and(|all| all.iter().all(|it| it.0.is_empty()));
-                refusals.contains(digest) && !is_inquiry
+                *digest == not_read
+                    || *digest == no_session && !is_inquiry
                     || arrivals.into_iter().flatten().any(|(operation, known)| {
                         let (seq, reader) = (named.unwrap_or(*known), (*client, session));
                         let answer = answers.entry((seq, reader, operation));

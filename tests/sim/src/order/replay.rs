@@ -150,8 +150,8 @@ impl<S: Service> Replay<S> {
         (client, session): (ClientId, SessionId),
         operation: &Bytes,
     ) -> Option<Digest> {
-        if operation.is_empty() {
-            return Some(self.record(seq, client, session)?.digest(&self.cluster.id));
+        if operation.is_empty() && self.closed.get(&session).is_some_and(|at| *at <= seq) {
+            return Some(self.record(seq, client, session).digest(&self.cluster.id));
         }
         let State { tree, time } = self.states.get(usize::try_from(seq.0).ok()?)?;
         tree.objects();
@@ -163,14 +163,13 @@ impl<S: Service> Replay<S> {
         Some(Answer::Read(result, version, objects).digest(&self.cluster.id))
     }
 
-    /// The answer to an empty read. There is none before its session has ended.
-    fn record(&self, seq: Seq, client: ClientId, session: SessionId) -> Option<Answer> {
-        self.closed.get(&session).filter(|at| **at <= seq)?;
+    /// The answer to an empty read in a session that has ended.
+    fn record(&self, seq: Seq, client: ClientId, session: SessionId) -> Answer {
         let mut records = self.records.get(&client).into_iter().flatten();
         let found =
             records.find(|it| it.session == session && it.removed.is_none_or(|at| seq < at));
         let encoded = found.map(|record| Bytes::from(codec::encode(&record.requests)));
-        Some(encoded.map_or(Answer::NoSession, |record| Answer::Result(record.into())))
+        encoded.map_or(Answer::NoSession, |record| Answer::Result(record.into()))
     }
 
     /// Keeps the last requests of a session, except those known to have had no lasting effect.
