@@ -10,6 +10,7 @@ mod grants;
 mod history;
 mod level4;
 mod level5;
+mod level6;
 mod levels;
 mod lost;
 mod random;
@@ -124,6 +125,7 @@ fn stream() -> String {
     scenes_of_level_3(&mut script);
     scenes_of_level_4(&mut script);
     scenes_of_level_5(&mut script);
+    scenes_of_level_6(&mut script);
     assert!(script.surprises.is_empty(), "scenes miss their rules: {:#?}", script.surprises);
     script.text
 }
@@ -190,6 +192,13 @@ fn scenes_of_level_5(script: &mut Script) {
     script.first_scene("statfs shows balances", of_level_4, level5::balances);
     script.first_scene("snapshots count their runs", of_level_4, level5::counted_runs);
     script.first_scene("lost attributes", of_level_4, level5::lost_attributes);
+}
+
+fn scenes_of_level_6(script: &mut Script) {
+    let of_level_5 = (cluster_id(LEVEL_1.0, 5), 1);
+    script.first_scene("two lanes of logs", of_level_5, level6::lanes);
+    script.first_scene("conditional changes", of_level_5, level6::conditions);
+    script.first_scene("records of expired sessions", of_level_5, level6::expired_sessions);
 }
 
 fn cluster_file() -> String {

@@ -203,11 +203,14 @@ impl Script {
 
     /// Sends a read-only request. `None` if there is no result.
     pub(super) fn read(&mut self, who: Actor, call: &Bytes) -> Option<Outcome> {
-        let request = format!("call {} {} 0 0 {}", who.client, who.session, named(call));
-        let Answer::Read(result, ..) = self.step("read".to_owned(), vec![request])? else {
-            return None;
-        };
+        let Answer::Read(result, ..) = self.fast_read(who, call)? else { return None };
         Some(decode_outcome(&result.to_bytes()).unwrap())
+    }
+
+    /// The answer to a read-only request.
+    pub(super) fn fast_read(&mut self, who: Actor, call: &Bytes) -> Option<Answer> {
+        let request = format!("call {} {} 0 0 {}", who.client, who.session, named(call));
+        self.step("read".to_owned(), vec![request])
     }
 
     /// Orders an operation, after it was sent as a read-only request if it may be one.
