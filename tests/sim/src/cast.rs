@@ -51,6 +51,8 @@ pub struct Choices {
     pub starved: bool,
     /// No client caches.
     pub no_caches: bool,
+    /// In the workload `handles`, every mount with delegations has `write_behind` and a deadline.
+    pub write_behind: bool,
     /// Replicas are replaced by new machines with other keys, one after the other.
     pub replace: bool,
     /// Replicas are also added and removed.

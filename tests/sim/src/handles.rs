@@ -38,6 +38,7 @@ use bftfs_proto::client::{ClientEvent, ClientOutput};
 use bftfs_proto::message::Message;
 use fastrand::Rng;
 
+use crate::cast::Choices;
 use crate::coverage::Case;
 use crate::invariants::Violation;
 use crate::organisation::Targets;
@@ -105,14 +106,13 @@ fn timed_mounts(rng: &mut Rng) -> Vec<MountPlan> {
 }
 
 impl Programs {
-    /// Those of the workload `handles`. If `replicas_fail`, no mount has a short deadline. A
-    /// failed run reports so many `events`. With `async_append`, loggers join them, and with
-    /// `async_write` writers of new files.
+    /// Those of the workload `handles`. If `replicas_fail`, no mount has a short deadline. With
+    /// `async_append`, loggers join them, and with `async_write` writers of new files.
     pub(crate) fn new(
         mut rng: Rng,
         replicas_fail: bool,
         (async_append, async_write): (bool, bool),
-        events: Option<usize>,
+        choices: &Choices,
     ) -> Self {
         let mut jobs: Vec<Job> = (0..rng.u8(1..4)).filter_map(|_| rng.choice(Job::MIX)).collect();
         jobs.extend(async_append.then_some(Job::Append));
@@ -121,8 +121,12 @@ impl Programs {
         let timeout = if rng.u8(0..3) == 0 || replicas_fail { TIMEOUT_NANOS } else { SECOND };
         let (count, idles) = (rng.u8(2..4), rng.u8(0..12) == 0);
         let mounts = (0..count).map(|at| any_mount(&mut rng, timeout, idles && at == 2));
-        let mounts = mounts.map(|plan| MountPlan { async_append, async_write, ..plan }).collect();
-        let kernel = Rc::new(RefCell::new(Kernel::new(rng, mounts, &points, events)));
+        let mut mounts: Vec<_> =
+            mounts.map(|plan| MountPlan { async_append, async_write, ..plan }).collect();
+        for plan in mounts.iter_mut().filter(|plan| choices.write_behind && plan.delegates) {
+            (plan.write_behind, plan.timeout_nanos) = (true, timeout);
+        }
+        let kernel = Rc::new(RefCell::new(Kernel::new(rng, mounts, &points, choices.events)));
         let shared = Rc::clone(&kernel);
         let script = Box::pin(async move { script::run(&shared, &jobs).await });
         Self { kernel, script: Some(script), schedule: None, late_mount: None }

@@ -52,6 +52,9 @@ struct Arguments {
     /// No client caches; chosen by each seed if not given
     #[arg(long)]
     no_caches: bool,
+    /// With `--workload handles`, all mounts with delegations have `-o write_behind,soft`
+    #[arg(long)]
+    write_behind: bool,
     /// Replace one replica after the other by a new machine, or give it a new key
     #[arg(long)]
     replace: bool,
@@ -220,6 +223,7 @@ fn run(arguments: &Arguments, seed: u64) -> RunReport {
         faulty: arguments.faulty,
         starved: arguments.starved,
         no_caches: arguments.no_caches,
+        write_behind: arguments.write_behind,
         replace: arguments.replace,
         resize: arguments.resize,
         company: arguments.company,
@@ -274,6 +278,9 @@ fn options(arguments: &Arguments) -> String {
     }
     if arguments.no_caches {
         options += " --no-caches";
+    }
+    if arguments.write_behind {
+        options += " --write-behind";
     }
     if arguments.replace {
         options += " --replace";

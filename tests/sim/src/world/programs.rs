@@ -79,13 +79,13 @@ impl World<DiariesLoad> {
         let rough = FaultPlan::of(&mut rng, choices.replicas.or(Some(replicas)));
         let fail = rough.replicas > 1 && (rng.u8(0..SOUND_RUNS) > 0 || choices.role.is_some());
         let options = (seed.is_multiple_of(APPENDING_SEEDS), seed.is_multiple_of(WRITING_SEEDS));
-        let checks_returns = seed % RETURNS_SEEDS == 1;
+        let checks_returns = seed % RETURNS_SEEDS == 1 && !choices.write_behind;
         let is_old = checks_returns && rng.u8(0..OLD_LEVEL_RUNS) == 0;
         let programs = if checks_returns {
             let session_nanos = if fail { config::SESSION_NANOS } else { SESSION_NANOS };
             Programs::returns(of_programs, fail, (session_nanos, !is_old), choices.events)
         } else {
-            Programs::new(of_programs, fail, options, choices.events)
+            Programs::new(of_programs, fail, options, choices)
         };
         let workload = plain_service().at_level(if is_old { UNRECORDED_LEVEL } else { LEVEL });
         let crash_mean = if fail { rough.crash_mean } else { 0 };

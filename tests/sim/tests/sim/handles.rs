@@ -61,7 +61,7 @@ fn each_way_to_lose_or_double_what_has_returned_is_found_within_300_seeds() {
         (FileFault::ResendUnsettled, "I63"),
         (FileFault::ResendUnchecked, "I64"),
     ] {
-        let seed = finding(fault, invariant, (1..=300).step_by(3));
+        let seed = finding(fault, invariant, false, (1..=300).step_by(3));
         println!("{fault:?}: seed {seed}");
     }
 }
@@ -71,10 +71,11 @@ fn each_way_to_lose_or_double_what_has_returned_is_found_within_300_seeds() {
 fn finding(
     fault: bftfs_file_client::FileFault,
     invariant: &str,
+    write_behind: bool,
     mut seeds: impl Iterator<Item = u64>,
 ) -> u64 {
     let run = |seed, file_fault| {
-        let choices = Choices { file_fault, ..Choices::honest(Some(1)) };
+        let choices = Choices { file_fault, write_behind, ..Choices::honest(Some(1)) };
         Load::Handles.run(seed, &choices).violation
     };
     let finds = |seed: &u64| run(*seed, Some(fault)).is_some_and(|it| it.starts_with(invariant));
@@ -99,14 +100,14 @@ fn each_fault_of_the_file_client_is_found() {
             FileFault::TrustKept => ("I32", 30),
             FileFault::TrustLostUnlink => ("I32", 30),
             FileFault::NoFence => ("I32", 179),
-            FileFault::IgnoreLate => ("I33", 20),
+            FileFault::IgnoreLate => ("I33", 43),
             FileFault::RenewOnce => ("I34", 16),
             FileFault::EarlySync => ("I35", 15),
             FileFault::ReportToOne => ("I36", 15),
             FileFault::ReportAgain => ("I36", 11),
             FileFault::GrantQueued => ("I37", 7),
             FileFault::ForgetLocalLocks => ("I37", 7),
-            FileFault::KeepLostLocks => ("I38", 50),
+            FileFault::KeepLostLocks => ("I38", 116),
             FileFault::NoPolls => ("I39", 29),
             FileFault::KeepWait => ("I40", 46),
             FileFault::NoPendingRelease => ("I40", 271),
@@ -126,7 +127,8 @@ fn each_fault_of_the_file_client_is_found() {
             | FileFault::ResendUnchecked
             | FileFault::ResendUnsettled => continue,
         };
-        let seed = finding(fault, invariant, (first..first + SEEDS).filter(|seed| seed % 3 != 1));
+        // Some of them show only where names are lost, or calls time out.
+        let seed = finding(fault, invariant, true, first..first + SEEDS);
         println!("{fault:?}: seed {seed}");
     }
 }

@@ -46,7 +46,7 @@ fn seeds_on_sites_find_each_way_to_delay_other_clients() {
     for (fault, by, first) in [
         (Fault::NoOffers, "I59", 2),
         (Fault::SilenceAll, "I60", 3),
-        (Fault::SharedTimeout, "I60", 749),
+        (Fault::SharedTimeout, "I60", 299),
         (Fault::KeepRevoked, "I61", 3),
     ] {
         let finds =
