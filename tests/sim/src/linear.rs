@@ -36,6 +36,12 @@ pub trait Model {
         expected == found
     }
 
+    /// Whether an operation only reads, or has no effect beyond its session. If that ends before
+    /// the result arrives, the next session may execute it again.
+    fn is_repeatable(_operation: &Bytes) -> bool {
+        false
+    }
+
     /// A session was closed.
     fn close(&mut self, session: SessionId);
 
@@ -245,7 +251,7 @@ impl Calls {
     /// # Errors
     /// I4, I10 or I11.
     pub fn judge<M: Model>(&self, model: &mut M, order: &Order) -> Result<(), Violation> {
-        let places = self.places(order)?;
+        let places = self.places::<M>(order)?;
         self.real_time(&places)?;
         let mut reads = Reads::new(self, &places, order.steps.len());
         reads.settle(0, model)?;
@@ -255,8 +261,7 @@ impl Calls {
                 Step::Operation(context, marked) => {
                     let (ticket, operation) = unmark(marked);
                     let result = model.perform(context, &operation);
-                    // Clients keep idle sessions alive with empty operations.
-                    if !order.strangers.contains(&context.client) && !marked.is_empty() {
+                    if places.get(&ticket) == Some(&place) {
                         self.same::<M>(ticket, place, &result)?;
                     }
                 }
@@ -266,11 +271,12 @@ impl Calls {
         reads.all_settled()
     }
 
-    /// Returns the positions of the operations in the order, counted from 1.
-    fn places(&self, order: &Order) -> Result<BTreeMap<u64, usize>, Violation> {
+    /// Returns the last position of each operation in the order, counted from 1.
+    fn places<M: Model>(&self, order: &Order) -> Result<BTreeMap<u64, usize>, Violation> {
         let mut places = BTreeMap::new();
         for (place, step) in (1..).zip(&order.steps) {
             let Step::Operation(context, operation) = step else { continue };
+            // Clients keep idle sessions alive with empty operations.
             if order.strangers.contains(&context.client) || operation.is_empty() {
                 continue;
             }
@@ -278,7 +284,10 @@ impl Calls {
             if self.get(ticket).is_none_or(|call| call.operation != operation) {
                 return Err(format!("I4: no client invoked {ticket}: {operation:?}"));
             }
-            if let Some(before) = places.insert(ticket, place) {
+            if let Some(before) = places.insert(ticket, place)
+                && !(M::is_repeatable(&operation)
+                    && ends_its_session(&order.steps[before - 1..place]))
+            {
                 return Err(format!("I4: {ticket} was executed twice, at {before} and {place}"));
             }
         }
@@ -313,6 +322,12 @@ impl Calls {
             Some(_) | None => Ok(()),
         }
     }
+}
+
+/// Whether the session of the first step is closed by a later one.
+fn ends_its_session(steps: &[Step]) -> bool {
+    let [Step::Operation(context, _), later @ ..] = steps else { return false };
+    later.iter().any(|step| matches!(step, Step::Closed(session) if *session == context.session))
 }
 
 /// A read that was answered without ordering.
@@ -424,6 +439,10 @@ mod tests {
             (operation[0] == 0).then(|| vec![self.0].into())
         }
 
+        fn is_repeatable(operation: &Bytes) -> bool {
+            operation[0] == 0
+        }
+
         fn close(&mut self, _: SessionId) {}
 
         fn show(result: &Bytes) -> String {
@@ -481,6 +500,24 @@ mod tests {
         red(&judge(&ALL_AT_ONCE, &[1, 3, 2], &[0, 2]), "I10, I11: fast read 1");
         red(&judge(&ALL_AT_ONCE, &[1, 2, 3], &[0, 2, 0]), "I4: 0 was executed twice");
         red(&judge(&ALL_AT_ONCE, &[1, 2, 2], &[0, 2, 7]), "I4: no client invoked 7");
+    }
+
+    #[test]
+    fn only_a_read_is_repeated_and_only_after_the_end_of_its_session() {
+        let verdict = |added: u8, closed| {
+            let mut calls = Calls::default();
+            let marked = calls.invoke(0, vec![added].into());
+            let step = |session| {
+                let (client, session) = (ClientId(1), SessionId(session));
+                let context = Context { client, session, time: Wall(0), seq: Seq(0) };
+                Step::Operation(context, marked.clone())
+            };
+            let steps = vec![step(1), Step::Closed(SessionId(closed)), step(2)];
+            calls.judge(&mut Sum(0), &Order { steps, ..Order::default() }).err()
+        };
+        assert_eq!(verdict(0, 1), None);
+        red(&verdict(0, 3), "I4: 0 was executed twice");
+        red(&verdict(1, 1), "I4: 0 was executed twice");
     }
 
     #[test]

@@ -152,6 +152,24 @@ struct Files {
     time: Wall,
 }
 
+/// See [`Model::is_repeatable`].
+pub(super) fn is_repeatable(operation: &Bytes) -> bool {
+    use Operation::*;
+    parse(operation).is_some_and(|Call { operation, .. }| match operation {
+        Read { .. }
+        | Readdir { .. }
+        | Readlink { .. }
+        | SetLock { .. }
+        | SetLockOf { .. }
+        | CancelLock { .. }
+        | CancelLockOf { .. }
+        | Subscribe { .. }
+        | Hold { .. }
+        | Tmpfile { .. } => true,
+        other => other.effect().allows_fast_read(),
+    })
+}
+
 impl Model for Files {
     fn perform(&mut self, context: &Context, operation: &Bytes) -> Bytes {
         self.time = context.time;
@@ -169,6 +187,10 @@ impl Model for Files {
         let Call { credentials, operation } = parse(operation)?;
         let at = Occasion { who: &credentials, session: 0, now: self.time.into() };
         self.model.query(at, &operation).as_ref().map(encode_outcome)
+    }
+
+    fn is_repeatable(operation: &Bytes) -> bool {
+        is_repeatable(operation)
     }
 
     fn close(&mut self, session: SessionId) {

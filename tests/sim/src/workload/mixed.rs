@@ -19,7 +19,7 @@ use bftfs_proto::types::{ClientId, Seq, SessionId};
 use bytes::Bytes;
 use fastrand::Rng;
 
-use super::files::{is_diary, show};
+use super::files::{is_diary, is_repeatable, show};
 use super::{
     ADMINISTRATOR, Administration, Admission, Deed, DiariesLoad, FilesLoad, Workload, mount_of,
 };
@@ -247,6 +247,10 @@ impl Model for Server<'_> {
         let context =
             Context { client: ClientId(0), session: SessionId(0), time: *time, seq: Seq(0) };
         Some(self.service.query(tree, &context, operation)?.result.to_bytes())
+    }
+
+    fn is_repeatable(operation: &Bytes) -> bool {
+        is_repeatable(operation)
     }
 
     /// A listing has no attributes for a delegated directory, and stays in caches when that is

@@ -31,7 +31,9 @@ impl<W: Workload> World<W> {
         if let Message::Read(read) = &**message {
             self.history.asked(id, *client, read, replica.executed());
             self.history.reads(id, read.session, read.number, replica.reached());
-            return self.history.may_read(id, replica);
+            // The record of a session never changes, so it cannot be stale. I24 judges it.
+            let is_inquiry = read.operation.is_empty();
+            return if is_inquiry { Ok(()) } else { self.history.may_read(id, replica) };
         }
         if let Message::Dropped(session, number) = **message {
             self.history.dropped(id, session, number);
