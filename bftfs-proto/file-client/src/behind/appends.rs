@@ -487,7 +487,7 @@ impl WriteBehind {
             cause: None,
         });
         self.outputs.push_back(FileOutput::Rescue(Box::new(queue.rescue(cause))));
-        self.fail_flushes(|flushed| [ino, ROOT, Ino(0)].contains(&flushed));
+        self.fail_flushes_of(ino);
         self.fail_changes(|changed| changed == ino);
     }
 

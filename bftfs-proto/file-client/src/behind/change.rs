@@ -161,18 +161,7 @@ impl WriteBehind {
 }
 
 /// The fault that has a change return early.
-const fn fault_of(operation: &Operation) -> FileFault {
-    if let Operation::Create { .. }
-    | Operation::Mknod { .. }
-    | Operation::Mkdir { .. }
-    | Operation::Symlink { .. }
-    | Operation::Link { .. }
-    | Operation::Unlink { .. }
-    | Operation::Rmdir { .. }
-    | Operation::Rename { .. } = operation
-    {
-        FileFault::EarlyNames
-    } else {
-        FileFault::EarlyAttributes
-    }
+fn fault_of(operation: &Operation) -> FileFault {
+    let has_names = operation.names().next().is_some();
+    if has_names { FileFault::EarlyNames } else { FileFault::EarlyAttributes }
 }

@@ -196,8 +196,13 @@ impl WriteBehind {
     pub(super) fn note_loss_of(&mut self, ino: Ino, loss: Loss, cause: String) {
         self.report(loss, Some(cause));
         self.lost.incomplete.insert(ino);
-        self.fail_flushes(|flushed| [ino, ROOT, Ino(0)].contains(&flushed));
+        self.fail_flushes_of(ino);
         self.fail_changes(|changed| changed == ino);
+    }
+
+    /// Ends the flushes that promise the changes of one file: its own, and those of all files.
+    pub(super) fn fail_flushes_of(&mut self, ino: Ino) {
+        self.fail_flushes(|flushed| [ino, ROOT, Ino(0)].contains(&flushed));
     }
 
     fn report(&mut self, Loss { changes, changed, rescue, .. }: Loss, cause: Option<String>) {
@@ -233,7 +238,7 @@ impl WriteBehind {
     }
 
     /// Changes were lost: the flushes that wait fail, if they are of one of these files.
-    pub(super) fn fail_flushes(&mut self, concerns: impl Fn(Ino) -> bool) {
+    fn fail_flushes(&mut self, concerns: impl Fn(Ino) -> bool) {
         let mut failed = Vec::new();
         let mut stays = |waiting: &Waiting| {
             let Waiting::Flush { ticket, ino, .. } = *waiting else { return true };

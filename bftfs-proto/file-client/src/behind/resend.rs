@@ -173,10 +173,17 @@ impl WriteBehind {
             } else if !queue.entries.iter().all(is_safe) {
                 self.lose_resends(ino, UNKNOWN.into());
             } else if queue.sent.is_none() {
-                self.next_resend(ino).into_iter().for_each(|next| self.pass(next));
+                self.resend(ino);
             }
         }
         self.settle_resends();
+    }
+
+    /// Sends the next operation of a file, if it has one.
+    fn resend(&mut self, ino: Ino) {
+        if let Some(next) = self.next_resend(ino) {
+            self.pass(next);
+        }
     }
 
     /// The next operation of a file. It counts as under way from now on.
@@ -210,7 +217,7 @@ impl WriteBehind {
                     if queue.entries.is_empty() {
                         self.resends.queues.remove(&ino);
                     }
-                    self.next_resend(ino).into_iter().for_each(|next| self.pass(next));
+                    self.resend(ino);
                 }
                 // Its request has no deadline, so it has waited here, or met another's delegation.
                 Err(Failure::Deadline | Failure::TooManySessions) => {
@@ -242,7 +249,7 @@ impl WriteBehind {
         let loss = Loss::new(&self.resends.held[&queue.last], &lost);
         queue.entries.retain(is_append);
         self.note_loss_of(ino, loss, cause.into());
-        self.next_resend(ino).into_iter().for_each(|next| self.pass(next));
+        self.resend(ino);
     }
 
     fn lose_resends(&mut self, ino: Ino, cause: String) {
