@@ -60,7 +60,7 @@ fn the_record_has_the_lasting_results_that_are_small() {
     backup.order(&[&request(0, 1, RAISE)]);
     backup.order(&[&request(0, 2, b"x"), &request(1, 1, b"fleeting")]);
     backup.order(&[&request(2, 1, &[b'y'; 300])]);
-    assert_eq!(backup.inquire(1, 1), None, "it has not ended");
+    assert_eq!(backup.inquire(1, 1), Some(Answer::NotRead), "it lives, so this is a plain read");
     backup.idle();
     assert_eq!(backup.inquire(1, 1), record(&[(0, 2, Some("x")), (2, 1, None)]));
     assert_eq!(backup.inquire(2, 1), Some(Answer::NoSession), "it is another client's");
