@@ -113,7 +113,6 @@ pub(super) enum Due {
     Poll(Ino),
     Repeat(u64),
     Interrupt(u64),
-    EndClose(u64),
     RetryUnlocks(Owner),
 }
 
@@ -162,7 +161,6 @@ impl Step<'_> {
             Due::Poll(ino) => self.poll_lock(ino),
             Due::Repeat(ticket) => self.request_lock(ticket),
             Due::Interrupt(ticket) => self.abandon_lock(ticket),
-            Due::EndClose(ticket) => self.end_close(ticket),
             Due::RetryUnlocks(owner) => self.retry_unlocks(owner),
         }
     }

@@ -22,7 +22,6 @@ use crate::client::session::{
 };
 use crate::faults::FileFault;
 
-use super::pending::PATIENCE_NANOS;
 use super::{Asked, Due, Owner};
 
 /// The interval between polls, at first and at most.
@@ -30,6 +29,8 @@ const POLL_NANOS: u64 = 50 * MILLI_NANOS;
 const POLL_NANOS_MAX: u64 = SECOND_NANOS;
 /// How long the replicas may take to say whether a cancelled call has its lock after all.
 const CANCEL_NANOS: u64 = SECOND_NANOS;
+/// How long a request waits for the holders of locks that are pending release. They may be dead.
+const PATIENCE_NANOS: u64 = 5 * SECOND_NANOS;
 /// How long a wait in a cycle is repeated while its owner releases other locks.
 const DEADLOCK_NANOS: u64 = 30 * SECOND_NANOS;
 

@@ -11,13 +11,10 @@ use bftfs_proto::client::{Failure, How};
 
 use crate::client::calls::{Notice, OpenId};
 use crate::client::session::order::{Key, Waiter};
-use crate::client::session::{Answer, DONE, Pending, SECOND_NANOS, Step, Timer, own_call};
+use crate::client::session::{Answer, DONE, Pending, Step, own_call};
 use crate::faults::FileFault;
 
-use super::{Asked, Due, Owner, of_file};
-
-/// How long a close waits for its marks, and a request for the holders. They may be dead.
-pub(super) const PATIENCE_NANOS: u64 = 5 * SECOND_NANOS;
+use super::{Asked, Owner, of_file};
 
 const fn owner_in(question: LockQuestion) -> Owner {
     Owner { ino: question.ino, number: question.owner }
@@ -51,7 +48,6 @@ impl Step<'_> {
                 self.send_mark(ticket, owner);
             }
         }
-        self.session.set_timer(Timer::Lock(Due::EndClose(ticket)), PATIENCE_NANOS);
     }
 
     pub(in super::super) fn send_mark(&mut self, ticket: u64, owner: Owner) {
@@ -65,11 +61,11 @@ impl Step<'_> {
         let Some(close) = locks.closes.get_mut(&ticket) else { return };
         close.unmarked.retain(|other| *other != owner);
         if close.unmarked.is_empty() {
-            self.hasten(Timer::Lock(Due::EndClose(ticket)));
+            self.end_close(ticket);
         }
     }
 
-    pub(super) fn end_close(&mut self, ticket: u64) {
+    fn end_close(&mut self, ticket: u64) {
         let Some(close) = self.session.locks.closes.remove(&ticket) else { return };
         match close.appended.filter(|_| close.result == DONE) {
             Some((open, ino)) => self.after_appends(ticket, ino, Pending::Flush(open)),
