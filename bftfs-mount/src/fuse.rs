@@ -21,6 +21,7 @@ mod page_cache;
 mod refresh;
 mod replies;
 mod revalidation;
+mod submounts;
 mod writes;
 
 use std::fmt;
