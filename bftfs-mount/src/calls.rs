@@ -18,8 +18,8 @@
 //! | unlock without locks | none |
 //! | all others, open with `O_TRUNC` | one ordered |
 //!
-//! A caller whose groups are not known takes a fast read more for each file whose permissions
-//! count.
+//! The kernel adds a getattr for each file whose permissions count, and a getxattr unless the
+//! caller owns it.
 //!
 //! The table is for a mount that neither caches nor writes behind. There a write is acknowledged
 //! when a quorum has it, and an fsync only waits for writes of other threads that are in progress.
@@ -44,6 +44,7 @@ mod locks;
 mod lookups;
 mod names;
 mod open;
+mod permissions;
 mod policy;
 mod ranges;
 mod stale;
@@ -61,7 +62,7 @@ use bftfs_fs::{Ino, Operation};
 pub use contents::{ReadHow, WriteTo};
 pub(crate) use failures::{Attempt, LogErrors};
 pub use groups::Requester;
-pub(crate) use known::{Node, Place};
+pub(crate) use known::{Known, Node, Place, Stake};
 pub use listing::Listing;
 pub use open::OpenHow;
 pub use policy::Policy;
@@ -75,7 +76,6 @@ use attribute_cache::{AttributeCache, CacheAccess};
 use failures::FailureLog;
 use groups::Groups;
 use handles::{Handle, Handles};
-use known::Known;
 use lookups::Lookups;
 
 /// The file system of one cluster, seen through one mount. Clones share everything.

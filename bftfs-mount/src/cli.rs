@@ -55,6 +55,8 @@ pub struct Cli {
     /// the mount shows that snapshot, read-only and with the inode numbers of the live files.
     /// uidmap=LOCAL:CLUSTER:COUNT and gidmap=LOCAL:CLUSTER:COUNT map a range of ids of this machine
     /// to one of the cluster, and can be repeated. Other ids show as nobody, and get no access.
+    /// With nodefault_permissions, only the replicas check permissions. Paths are faster then, but
+    /// capabilities, fs.protected_* and the modes of pipes, sockets and devices have no effect.
     /// The option compress sends large writes compressed, for thin links. Their sizes on the
     /// network then tell something of their contents.
     /// With log_errors, each failed call is logged with its cause; log_errors=all includes lookups

@@ -62,7 +62,8 @@ pub enum CacheLevel {
 pub struct MountOptions {
     /// Other users than the one who mounts may use the file system.
     pub allow_other: bool,
-    /// The kernel checks permissions as well. The replicas always do.
+    /// The kernel checks permissions as well, with capabilities and `fs.protected_*`. The replicas
+    /// always do.
     pub default_permissions: bool,
     /// The mount is read-only.
     pub read_only: bool,
@@ -128,13 +129,14 @@ impl FurtherOptions {
 pub enum OptionsError {
     /// Not an option of this file system.
     #[error(
-        "-o {0}: unknown option. Known are allow_other, default_permissions, ro, rw, dev, nodev, \
-         suid, nosuid, exec, noexec, nosymfollow, hard, soft, rdirplus, nordirplus, strictatime, \
-         relatime, noatime, diratime, nodiratime, cache=none, cache=read, cache=all, commit=TIME, \
-         sync, async, dirsync, lazytime, page_cache, actimeo=SECONDS, snapdir=NAME, fsname=NAME, \
-         subtype=NAME, write_behind, async_append, async_write, compress, snapshot=NAME, \
-         uidmap=RANGE, gidmap=RANGE, log_errors, log_errors=all, restored=FILE, \
-         fingerprint=DIGITS, context=LABEL, fscontext=LABEL, defcontext=LABEL, rootcontext=LABEL"
+        "-o {0}: unknown option. Known are allow_other, default_permissions, \
+         nodefault_permissions, ro, rw, dev, nodev, suid, nosuid, exec, noexec, nosymfollow, hard, \
+         soft, rdirplus, nordirplus, strictatime, relatime, noatime, diratime, nodiratime, \
+         cache=none, cache=read, cache=all, commit=TIME, sync, async, dirsync, lazytime, \
+         page_cache, actimeo=SECONDS, snapdir=NAME, fsname=NAME, subtype=NAME, write_behind, \
+         async_append, async_write, compress, snapshot=NAME, uidmap=RANGE, gidmap=RANGE, \
+         log_errors, log_errors=all, restored=FILE, fingerprint=DIGITS, context=LABEL, \
+         fscontext=LABEL, defcontext=LABEL, rootcontext=LABEL"
     )]
     Unknown(String),
     /// An option whose value is missing or has a comma, backslash or control character.
@@ -157,7 +159,7 @@ impl Default for MountOptions {
     fn default() -> Self {
         Self {
             allow_other: false,
-            default_permissions: false,
+            default_permissions: true,
             read_only: false,
             dev: false,
             suid: false,
@@ -202,6 +204,7 @@ impl MountOptions {
         match word {
             "allow_other" => self.allow_other = true,
             "default_permissions" => self.default_permissions = true,
+            "nodefault_permissions" => self.default_permissions = false,
             "ro" => self.read_only = true,
             "rw" => self.read_only = false,
             "dev" => self.dev = true,
@@ -447,7 +450,7 @@ mod tests {
 
     #[test]
     fn fuser_and_mount_get_the_same_options() {
-        let options = MountOptions::parse(["ro", "default_permissions", "suid"]).expect("options");
+        let options = MountOptions::parse(["ro", "suid"]).expect("options");
         let config = options.to_fuser(Mode::RoLookup);
         for option in [
             MountOption::RO,
@@ -465,6 +468,8 @@ mod tests {
             options.data(7, 1, 2),
             "fd=7,rootmode=40000,user_id=1,group_id=2,default_permissions"
         );
+        let unchecked = MountOptions::parse(["nodefault_permissions"]).expect("options");
+        assert_eq!(unchecked.data(7, 1, 2), "fd=7,rootmode=40000,user_id=1,group_id=2");
         for mode in [Mode::Strict, Mode::Relatime] {
             assert!(!options.to_fuser(mode).mount_options.contains(&MountOption::NoAtime));
         }

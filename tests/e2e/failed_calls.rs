@@ -44,7 +44,8 @@ fn a_failed_call_is_logged_with_the_cause_that_the_mount_can_know() {
         admin(lab, &["set", "dev", "--uids", "0-1000"])?;
         admin(lab, &["snapshot", "take", "s"])?;
         let log = lab.cluster.beside("errors").display().to_string();
-        let options = ["-o", "log_errors", "--log", &log];
+        // Otherwise the kernel refuses chmod by itself.
+        let options = ["-o", "log_errors,nodefault_permissions", "--log", &log];
         let _mount = lab.mount_with("mnt", MountMode::Relatime, &options)?;
         run(REFUSALS)?;
         admin(lab, &["set", "dev", "--read-only"])?;

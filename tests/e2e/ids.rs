@@ -59,7 +59,7 @@ fn a_mount_maps_owners_acls_and_callers_into_the_range_of_its_rule() {
             admin(lab, &["snapshot", "take", "s"])?;
             let past = "[[ $(stat -c %u mapped/public) == 65534 ]]";
             for (option, script) in
-                [("rw", SCRIPT), ("default_permissions", SCRIPT), ("snapshot=s", past)]
+                [("rw", SCRIPT), ("nodefault_permissions", SCRIPT), ("snapshot=s", past)]
             {
                 let mut request = lab.cluster.mount_request("mapped", MountMode::Relatime)?;
                 request.client = Some("east".into());

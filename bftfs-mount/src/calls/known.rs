@@ -6,10 +6,13 @@
 //! parent. The former one works until the kernel forgets it (decision 0034).
 //!
 //! The kernel keeps the locks of a directory with its node, and does not tell the mount of them. So
-//! a directory that is locked keeps its node, whatever its parent is.
+//! a directory that is locked keeps its node, whatever its parent is. So does one with mounts below
+//! it.
 //!
 //! A removed directory exists while it is open or a working directory. The replicas do not keep it,
 //! so the mount remembers its attributes until the kernel forgets it.
+
+mod mounts;
 
 use std::collections::HashMap;
 
@@ -18,6 +21,8 @@ use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::Volume;
+use mounts::Left;
+pub(crate) use mounts::Stake;
 
 /// The bits of a node that are its inode number. Bit 52 marks the files of snapshots. The lower
 /// ones last for 2^31 directories that can be delegated, or 2^11 restores.
@@ -55,6 +60,9 @@ struct Table {
     places: HashMap<Place, Node>,
     /// The nodes through which each directory is open, the latest last.
     open: HashMap<Ino, Vec<Node>>,
+    left: HashMap<Place, Left>,
+    /// The place whose lookup was last refused for the sake of mounts.
+    refused: Option<Place>,
 }
 
 #[derive(Debug)]
@@ -193,6 +201,11 @@ impl Known {
         }
     }
 
+    /// Whether the kernel has this file as a directory. The root does not count.
+    pub(super) fn has(&self, ino: Ino) -> bool {
+        self.table.lock().directories.contains_key(&ino)
+    }
+
     /// The directory that the kernel has in a place.
     pub(crate) fn at(&self, place: &Place) -> Option<Node> {
         self.table.lock().places.get(place).copied()
@@ -212,6 +225,7 @@ impl Known {
             return;
         }
         table.put(node, None);
+        table.left.retain(|_, left| left.node != node);
         let Some(known) = table.directories.get_mut(&node.ino()) else { return };
         known.nodes.retain(|told| told.node != node);
         if known.nodes.is_empty() {

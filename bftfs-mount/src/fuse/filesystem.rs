@@ -47,6 +47,7 @@ impl Filesystem for Fuse {
         let (kernel, volume) = (self.kernel.clone(), self.volume.clone());
         let indexes = is_index(name.as_bytes()).then(|| self.indexes.clone());
         let (place, asked) = (place(parent, name), Instant::now());
+        let sought = place.clone();
         let answer = move |result: Result<Attributes, Errno>| match result {
             Ok(attributes) => {
                 indexes.inspect(|indexes| indexes.found(attributes.ino));
@@ -56,10 +57,11 @@ impl Filesystem for Fuse {
                 if errno.code() == Errno::ENOENT.code() {
                     volume.attribute_cache().removed(&place);
                 }
-                reply.error(kernel.keep_mounts(errno));
+                reply.error(kernel.keep_mounts(volume.known(), &place, errno));
             }
         };
         let call = self.call(request, Kind::Lookup, answer);
+        let call = self.keeping_mounts(process(request), sought, asked, call);
         self.volume.resolve(process(request), number(parent), name.as_bytes(), call);
     }
 
@@ -522,6 +524,9 @@ impl Filesystem for Fuse {
     ) {
         let request = &Asked::of(request, ino, None);
         let call = self.xattr(request, (Kind::Getxattr, is_acl(name.as_bytes())), size, reply);
+        if is_acl(name.as_bytes()) {
+            return self.volume.acl(process(request), Ino(number(ino)), name.as_bytes(), call);
+        }
         self.volume.getxattr(process(request), number(ino), name.as_bytes(), call);
     }
 

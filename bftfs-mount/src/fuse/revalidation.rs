@@ -177,7 +177,7 @@ impl Fuse {
     ) {
         match self.volume.attribute_cache().untold(Ino(number(node))) {
             Some((attributes, asked)) => call(asked).finish(Ok(attributes)),
-            None => self.volume.getattr(who, number(node), call(Instant::now())),
+            None => self.volume.getattr_for_kernel(who, Ino(number(node)), call(Instant::now())),
         }
     }
 

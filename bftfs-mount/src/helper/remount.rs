@@ -66,7 +66,8 @@ struct Running {
 impl Running {
     fn read(helper: &HelperCli, mounted: &Mounted, shown: &str) -> Result<Self> {
         // Without its process, only what the kernel shows is known of a mount.
-        let options = rejoin(shown.split(',')).into_iter().filter(|it| is_known(it)).collect();
+        let shown = rejoin(["nodefault_permissions"].into_iter().chain(shown.split(',')));
+        let options = shown.into_iter().filter(|it| is_known(it)).collect();
         let mut arguments = HelperCli { options, ..helper.clone() }.into_arguments();
         let (mut files, mut doubt) = (Vec::new(), String::new());
         match files_in_use::process(mounted) {

@@ -83,7 +83,7 @@ fn users_get_what_acls_grant_as_on_a_local_file_system(setting: Setting) {
     for (mode, option) in setting.variants(&[
         (Mode::Strict, "rw"),
         (Mode::RoLookup, "rw"),
-        (Mode::RoLookup, "default_permissions"),
+        (Mode::RoLookup, "nodefault_permissions"),
     ]) {
         let mount = Mounted::with_option(&setting.double(), mode, option);
         lay_out(mount.path());
@@ -112,7 +112,8 @@ fn the_kernel_keeps_no_names_or_attributes() {
         rustix::fs::chmod(&path, 0o644.into()).expect("chmod");
         let before = asked();
         assert_eq!([mode(), mode()], [Ok(0o100_644); 2]);
-        assert_eq!(asked(), (before.0 + 2 * depth, before.1 + 2), "{name}");
+        // The permissions of each directory, and the attributes of the file.
+        assert_eq!(asked(), (before.0 + 2 * depth, before.1 + 2 * (depth + 1)), "{name}");
         setxattr(&path, "system.posix_acl_access", &acl, XattrFlags::empty()).expect("setxattr");
         assert_eq!(mode(), Ok(0o100_600), "{name}");
     }

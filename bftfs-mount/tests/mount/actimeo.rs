@@ -90,7 +90,7 @@ fn meanwhile(work: impl FnOnce() + Send, look: impl Fn()) {
 
 fn every_call_does_what_it_does_on_a_local_file_system(setting: Setting) {
     let expected = script::run_locally();
-    for (mode, more) in [(Mode::Strict, "default_permissions"), (Mode::RoLookup, "rw")] {
+    for (mode, more) in [(Mode::Strict, "rw"), (Mode::RoLookup, "nodefault_permissions")] {
         let mount = Mounted::with_option(&setting.double(), mode, &format!("{OPTION},{more}"));
         let seen = script::run(mount.path());
         expected.iter().zip(&seen).for_each(|(local, seen)| assert_eq!(local, seen, "{more}"));

@@ -5,6 +5,7 @@ use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::{FileExt, PermissionsExt};
 
 use bftfs_mount::session::Mode;
+use bftfs_mount::stats::Kind;
 use rustix::fs::{Access, FallocateFlags, SeekFrom, XattrFlags, copy_file_range};
 
 use crate::double::Double;
@@ -259,7 +260,7 @@ fn calls_cost_what_is_written_down() {
     need_fuse!();
     for mode in [Mode::Strict, Mode::Relatime, Mode::RoLookup] {
         let double = Double::default();
-        let mount = Mounted::new(&double, mode);
+        let mount = Mounted::with_option(&double, mode, "nodefault_permissions");
         fs::write(mount.at("f"), vec![1; 100_000]).expect("write");
         fs::create_dir(mount.at("many")).expect("mkdir");
         for i in 0..1000 {
@@ -284,5 +285,37 @@ fn calls_cost_what_is_written_down() {
             let seen = (kinds.join(" "), spent);
             assert_eq!(seen, (cost.requests.to_owned(), expected), "{mode} {}", cost.call);
         }
+    }
+}
+
+/// How often the kernel checks permissions in a call.
+const CHECKS: [(&str, u64); 10] = [
+    ("stat", 1),
+    ("fstat", 0),
+    ("open, close", 2),
+    ("read", 0),
+    ("write", 0),
+    ("create, close", 3),
+    ("chmod", 1),
+    ("mkdir", 2),
+    ("rmdir", 2),
+    ("ftruncate", 0),
+];
+
+#[test]
+fn without_a_cache_each_check_of_permissions_adds_a_getattr_and_a_read() {
+    need_fuse!();
+    let double = Double::default();
+    let mount = Mounted::new(&double, Mode::RoLookup);
+    fs::write(mount.at("f"), vec![1; 100_000]).expect("write");
+    let open = OpenOptions::new().read(true).write(true).open(mount.at("f")).expect("open");
+    let counts = || (mount.stats.count(Kind::Getattr), double.counts());
+    for (call, checks) in CHECKS {
+        let cost = COSTS.iter().find(|cost| cost.call == call).expect("it is in the table");
+        let (getattrs, (ordered, reads)) = counts();
+        (cost.act)(&mount, &open);
+        let own = u64::from(cost.requests.contains("getattr"));
+        let operations = (ordered + cost.ro_lookup.0, reads + cost.ro_lookup.1 + checks);
+        assert_eq!(counts(), (getattrs + own + checks, operations), "{call}");
     }
 }

@@ -117,7 +117,7 @@ fn try_all(mount: &Mounted, who: Requester, is_denied: bool) -> Vec<Result<(), E
 #[test]
 fn a_caller_with_unknown_groups_gets_nothing_that_a_group_could_deny() {
     need_fuse!();
-    let mount = Mounted::new(&Double::default(), Mode::Relatime);
+    let mount = Mounted::with_option(&Double::default(), Mode::Relatime, "nodefault_permissions");
     // The kernel acts for another user than `/proc` shows, as in a thread of its NFS server.
     let lent = Requester { pid: std::process::id(), ..UNSEEN };
     for who in [UNSEEN, lent] {
@@ -132,7 +132,7 @@ fn a_caller_with_unknown_groups_gets_nothing_that_a_group_could_deny() {
 fn nor_what_an_entry_of_an_acl_could_deny() {
     const NO_ID: u32 = u32::MAX;
     need_fuse!();
-    let (mount, _) = Mounted::by_default(&Double::default());
+    let (mount, _) = Mounted::delegating(&Double::default(), "nodefault_permissions");
     let ino = make(&mount, "new/f", 0o644);
     // An entry for a user, one for a group, the mask, and whether the file may be read.
     for (user, group, mask, expected) in [
@@ -161,7 +161,7 @@ fn nor_what_an_entry_of_an_acl_could_deny() {
 #[test]
 fn nor_the_snapshots_of_a_directory_below_the_root() {
     need_fuse!();
-    let mount = Mounted::with_option(&Double::default(), Mode::Relatime, "default_permissions");
+    let mount = Mounted::new(&Double::default(), Mode::Relatime);
     mount.behind.files(|files| files.show_snapshots("past".into()));
     let find = |parent, name: &[u8]| call(|then| mount.volume.lookup(UNSEEN, parent, name, then));
     for (directory, error) in [(ROOT.0, Error::NOENT), (make(&mount, "d/", 0o755), Error::ACCESS)] {

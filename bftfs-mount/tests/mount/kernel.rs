@@ -42,7 +42,7 @@ fn every_call_does_what_it_does_on_a_local_file_system(setting: Setting) {
         (Mode::Relatime, "rw"),
         (Mode::RoLookup, "rw"),
         (Mode::RoLookup, "rdirplus"),
-        (Mode::RoLookup, "default_permissions"),
+        (Mode::RoLookup, "nodefault_permissions"),
     ]) {
         let mount = Mounted::with_option(&setting.double(), mode, option);
         let seen = script::run(mount.path());
@@ -81,7 +81,7 @@ const PERMISSIONS: &str = r#"
     stat -c '%n %a %u %g' open/* group; umask 077; mkdir open/masked; stat -c '%a' open/masked
 "#;
 
-/// Checks that only the kernel can do; it does them with `default_permissions`.
+/// Checks that only the kernel can do.
 const KERNEL_PERMISSIONS: &str = r#"
     ls -d locked/. >/dev/null 2>&1; echo "walk through dot: $?"
     ln other open/ln >/dev/null 2>&1; echo "protected hard links: $?"
@@ -117,9 +117,9 @@ fn lay_out(root: &Path) {
 fn permissions_of_others_are_those_of_a_local_file_system(setting: Setting) {
     let both = [PERMISSIONS, KERNEL_PERMISSIONS].concat();
     for (mode, (script, option)) in setting.variants(&[
-        (Mode::Strict, (PERMISSIONS, "rw")),
-        (Mode::RoLookup, (PERMISSIONS, "rw")),
-        (Mode::RoLookup, (&both, "default_permissions")),
+        (Mode::Strict, (&both[..], "rw")),
+        (Mode::RoLookup, (&both, "rw")),
+        (Mode::RoLookup, (PERMISSIONS, "nodefault_permissions")),
     ]) {
         let local = tempfile::tempdir().expect("temporary directory");
         let mount = Mounted::with_option(&setting.double(), mode, option);

@@ -8,6 +8,7 @@ mod costs;
 mod double;
 mod effort;
 mod groups;
+mod guards;
 mod kernel;
 mod killed;
 mod listings;

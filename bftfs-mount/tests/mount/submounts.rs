@@ -4,18 +4,23 @@
 use std::fs;
 use std::io::ErrorKind;
 use std::path::PathBuf;
+use std::thread;
 
 use bftfs_mount::session::Mode;
 use rustix::mount::{MountFlags, UnmountFlags, mount, mount_bind, unmount};
 
+use crate::double::Double;
+use crate::kernel::eventually;
 use crate::locker::Locker;
-use crate::mounted::Mounted;
+use crate::mounted::{Mounted, need_fuse};
 use crate::setting::{Setting, in_every_setting};
 
 in_every_setting! {
     overlayfs_keeps_its_changes_on_a_mount,
     files_are_found_by_handles_that_the_kernel_forgot,
     mounts_on_a_mount_survive_an_outage,
+    mounts_follow_a_directory_that_another_mount_renames,
+    mounts_on_a_removed_directory_are_unmounted,
 }
 
 /// A mount point that is unmounted when this is dropped.
@@ -83,7 +88,8 @@ fn files_are_found_by_handles_that_the_kernel_forgot(setting: Setting) {
 
 fn mounts_on_a_mount_survive_an_outage(setting: Setting) {
     let double = setting.double();
-    let here = Mounted::new(&double, Mode::Relatime);
+    // A check of permissions would time out before any lookup.
+    let here = Mounted::with_option(&double, Mode::Relatime, "nodefault_permissions");
     fs::create_dir_all(here.at("a/memory")).expect("mkdir");
     fs::write(here.at("a/file"), "hidden").expect("write");
     fs::write(here.at("bound"), "bound").expect("write");
@@ -103,4 +109,70 @@ fn mounts_on_a_mount_survive_an_outage(setting: Setting) {
     double.set_dead(false);
     assert_eq!(fs::read(memory.0.join("inner")).expect("still mounted"), b"inner");
     assert_eq!(fs::read(&file.0).expect("still mounted"), b"bound");
+}
+
+/// Mounts a tmpfs that has the file `inner`.
+fn in_memory(point: PathBuf) -> Submount {
+    fs::create_dir_all(&point).expect("mkdir");
+    mount("none", &point, "tmpfs", MountFlags::empty(), None).expect("tmpfs");
+    fs::write(point.join("inner"), "inner").expect("write");
+    Submount(point)
+}
+
+fn mounts_follow_a_directory_that_another_mount_renames(setting: Setting) {
+    let double = setting.double();
+    let [here, there] = [(); 2].map(|()| Mounted::new(&double, Mode::Relatime));
+    let mut memory = in_memory(here.at("a/b/memory"));
+    let found = |name| fs::metadata(here.at(name)).map(drop).map_err(|error| error.kind());
+    let rename = |from, to| fs::rename(there.at(from), there.at(to)).expect("rename");
+    let mut is_at = |name| {
+        memory.0 = here.at(name);
+        assert_eq!(fs::read(memory.0.join("inner")).ok().as_deref(), Some(&b"inner"[..]), "{name}");
+    };
+    // Within its parent.
+    rename("a", "c");
+    assert_eq!(found("a"), Err(ErrorKind::OutOfMemory));
+    is_at("c/b/memory");
+    // To another parent, and a new directory takes its name.
+    rename("c/b", "b");
+    fs::create_dir(there.at("c/b")).expect("mkdir");
+    assert_eq!(found("c/b"), Err(ErrorKind::OutOfMemory));
+    is_at("b/memory");
+    // The mount point itself, and its former parent is removed.
+    rename("b/memory", "c/point");
+    fs::remove_dir(there.at("b")).expect("rmdir");
+    assert_eq!(found("b"), Err(ErrorKind::OutOfMemory));
+    is_at("c/point");
+    eventually("the old names work again", || {
+        ["a", "b", "c/b"].map(found) == [Err(ErrorKind::NotFound), Err(ErrorKind::NotFound), Ok(())]
+    });
+    is_at("c/point");
+    assert_eq!(fs::read_dir(there.at("c/point")).expect("list").count(), 0);
+}
+
+fn mounts_on_a_removed_directory_are_unmounted(setting: Setting) {
+    let double = setting.double();
+    let [here, there] = [(); 2].map(|()| Mounted::new(&double, Mode::Relatime));
+    let _memory = in_memory(here.at("a/memory"));
+    fs::remove_dir_all(there.at("a")).expect("rm");
+    assert_eq!(fs::metadata(here.at("a")).expect_err("removed").kind(), ErrorKind::NotFound);
+    fs::create_dir_all(here.at("a/memory")).expect("mkdir");
+    assert_eq!(fs::read_dir(here.at("a/memory")).expect("list").count(), 0);
+}
+
+#[test]
+fn mounts_follow_renames_while_a_program_looks_for_the_old_name() {
+    need_fuse!();
+    let double = Double::default();
+    let [here, there] = [(); 2].map(|()| Mounted::new(&double, Mode::Relatime));
+    let mut memory = in_memory(here.at("0/memory"));
+    for round in 0..100 {
+        let [old, new] = [round, round + 1].map(|name: u32| name.to_string());
+        fs::rename(there.at(&old), there.at(&new)).expect("rename");
+        memory.0 = here.at(&new).join("memory");
+        thread::scope(|scope| {
+            scope.spawn(|| (0..20).for_each(|_| assert!(!here.at(&old).exists())));
+            assert!(memory.0.join("inner").exists(), "round {round}");
+        });
+    }
 }

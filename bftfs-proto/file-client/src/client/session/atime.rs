@@ -16,6 +16,7 @@ use bftfs_fs::{Credentials, Ino, Operation, Response, Time};
 use bftfs_proto::client::How;
 use bytes::Bytes;
 
+use crate::client::FileClient;
 use crate::client::calls::ReadPolicy;
 use crate::faults::FileFault;
 
@@ -61,6 +62,14 @@ impl Atimes {
         if let Some(name) = self.names.remove(&ino).filter(|it| self.files.get(it) == Some(&ino)) {
             self.files.remove(&name);
         }
+    }
+}
+
+impl FileClient {
+    /// Whether a [`FileCall::Stat`](crate::FileCall::Stat) of a file would wait for such an update.
+    #[must_use]
+    pub fn awaits_atime(&self, ino: Ino) -> bool {
+        self.session.order.is_running(&Key::Atime(ino))
     }
 }
 
