@@ -13,6 +13,7 @@ use rustix::process::Signal;
 use crate::cluster::{Cluster, GOOD_LINK};
 use crate::history::{Effect, Episode, MOUNTS, Micros, Span};
 use crate::plan::{Change, Fault, Lane, Means, Step, Trouble};
+use crate::workload::Round;
 
 pub(crate) struct Nemesis<'a> {
     cluster: &'a Cluster,
@@ -20,8 +21,7 @@ pub(crate) struct Nemesis<'a> {
     until: Micros,
     /// Whether the lane with the awaited faults is not done.
     is_busy: AtomicBool,
-    /// Tells the programs that a mount was killed.
-    has_killed: &'a AtomicBool,
+    round: &'a Round,
     /// Held during an outage and during an unmount. A mount that is told to end cannot wait for a
     /// quorum for ever.
     quorum: Mutex<()>,
@@ -33,11 +33,11 @@ impl<'a> Nemesis<'a> {
         cluster: &'a Cluster,
         until: Micros,
         lanes: &[Lane],
-        has_killed: &'a AtomicBool,
+        round: &'a Round,
     ) -> Self {
         let is_busy = AtomicBool::new(lanes.iter().any(|lane| is_awaited(lane)));
         let (quorum, episodes) = Default::default();
-        Self { cluster, until, is_busy, has_killed, quorum, episodes }
+        Self { cluster, until, is_busy, round, quorum, episodes }
     }
 
     /// Whether the round will still go on after this time.
@@ -45,14 +45,10 @@ impl<'a> Nemesis<'a> {
         self.cluster.clock.now() + pause < self.until || self.is_busy.load(Ordering::Relaxed)
     }
 
-    /// Calls `before` with a mount just before that is killed, stopped or cut off.
-    pub(crate) fn follow(&self, lane: &[Step], before: impl Fn(usize) -> Result<()>) -> Result<()> {
+    pub(crate) fn follow(&self, lane: &[Step]) -> Result<()> {
         let followed = lane.iter().try_for_each(|step| {
             self.pause(step.pause_ms);
             let is_due = step.fault.is_awaited() || self.cluster.clock.now() < self.until;
-            if let (true, Fault::Mount(mount, _)) = (is_due, &step.fault) {
-                before(*mount)?;
-            }
             if is_due { self.make(&step.fault, step.length_ms) } else { Ok(()) }
         });
         if is_awaited(lane) {
@@ -72,14 +68,21 @@ impl<'a> Nemesis<'a> {
                     self.shape(host, GOOD_LINK.rate, GOOD_LINK.delay, 0)
                 })
             }
-            Fault::Mount(mount, Means::Kill) => self.record(fault, Effect::Killed(mount), || {
-                self.has_killed.store(true, Ordering::Relaxed);
-                cluster.kill(MOUNTS[mount])?;
-                let _reserved = cluster.reserve_mount(mount);
-                self.pause(length_ms);
-                cluster.mount(mount)
-            }),
+            Fault::Mount(mount, Means::Kill) => {
+                let (host, mut last) = (MOUNTS[mount], self.round.change_last(cluster, mount)?);
+                self.record(fault, Effect::Killed(mount), || {
+                    self.round.has_killed.store(true, Ordering::Relaxed);
+                    self.disable(host, Means::Cut)?;
+                    let killed = self.round.change_unheard(&mut last, || cluster.kill(host));
+                    killed.and(self.bring_back(host, Means::Cut))?;
+                    let _reserved = cluster.reserve_mount(mount);
+                    self.pause(length_ms);
+                    cluster.mount(mount)
+                })
+            }
             Fault::Mount(mount, means) => {
+                // Its programs end later, so that the fault follows at once.
+                let _last = self.round.change_last(cluster, mount)?;
                 let away = || self.take_away(&[MOUNTS[mount]], means, length_ms);
                 self.record(fault, Effect::Away(mount), away)
             }

@@ -1,4 +1,4 @@
-//! A run: rounds of work and faults, each judged when it ends, and then a backup.
+//! A run: the kill of a mount, rounds of work and faults, each judged when it ends, and a backup.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -7,7 +7,6 @@ use std::{mem, thread};
 
 use anyhow::{Result, anyhow, bail, ensure};
 use fastrand::Rng;
-use parking_lot::Mutex;
 use serde::Serialize;
 
 use crate::agent::Agent;
@@ -15,7 +14,7 @@ use crate::check;
 use crate::cluster::{CONFINED, Cluster};
 use crate::history::{Action, Call, Episode, Kind, MOUNTS, Micros, Op, Outcome, SECOND};
 use crate::nemesis::{self, Nemesis};
-use crate::plan::{self, Lane, Planner, Temper};
+use crate::plan::{self, Fault, Lane, Means, Planner, Step, Temper};
 use crate::report::Report;
 use crate::workload::{GRACES, RETAINED, Round, SHARED};
 
@@ -81,6 +80,12 @@ impl<'a> Run<'a> {
 
     /// Runs for about `length`, or until a round has a violation.
     pub(crate) fn torture(&mut self, length: Micros) -> Result<()> {
+        let done = self.kill_a_mount();
+        self.judge()?;
+        done?;
+        if !self.report.violations.is_empty() {
+            return Ok(());
+        }
         let mut random = Rng::with_seed(self.report.seed);
         let clock = self.cluster.clock;
         // The set-up does not count, or a slow machine would get fewer faults, or no round at all.
@@ -127,6 +132,20 @@ impl<'a> Run<'a> {
         let missed = Vec::from_iter(missed);
         ensure!(missed.is_empty(), "these faults were planned, and never made: {missed:?}");
         Ok(())
+    }
+
+    /// Kills the first mount, which always promises that what has returned is safe. A plan may have
+    /// no such kill for many rounds.
+    fn kill_a_mount(&mut self) -> Result<()> {
+        let round = Round::new(0, false);
+        round.prepare_top(&mut self.auditors)?;
+        let nemesis = Nemesis::new(self.cluster, Micros::MAX, &[], &round);
+        let kill = Step { pause_ms: 0, fault: Fault::Mount(0, Means::Kill), length_ms: 0 };
+        let killed = nemesis.follow(&[kill]);
+        self.calls.extend(round.last_calls());
+        self.episodes.extend(nemesis.episodes.into_inner());
+        killed?;
+        self.auditors.iter_mut().try_for_each(|auditor| round.audit_last(auditor))
     }
 
     fn round(&mut self, mut random: Rng, length: Micros) -> Result<()> {
@@ -205,16 +224,13 @@ impl<'a> Run<'a> {
         until: Micros,
     ) -> Result<()> {
         let cluster = self.cluster;
-        let nemesis = &Nemesis::new(cluster, until, lanes, &round.has_killed);
+        let nemesis = &Nemesis::new(cluster, until, lanes, round);
         let mut workers = Vec::new();
         for mount in 0..MOUNTS.len() {
             for job in round.jobs(self.report.large) {
                 workers.push((job, Agent::start(cluster, mount)?));
             }
         }
-        let last = (0..MOUNTS.len()).map(|mount| Agent::start(cluster, mount).map(Mutex::new));
-        let last = last.collect::<Result<Vec<_>>>()?;
-        let before = |mount: usize| round.change_last(&mut last[mount].lock());
         let results: Vec<_> = thread::scope(|scope| {
             let mut threads = Vec::new();
             for (job, agent) in &mut workers {
@@ -222,14 +238,14 @@ impl<'a> Run<'a> {
                 let goes_on_after = |pause| nemesis.goes_on_after(pause);
                 threads.push(scope.spawn(move || round.work(job, agent, random, goes_on_after)));
             }
-            threads.extend(lanes.iter().map(|lane| scope.spawn(|| nemesis.follow(lane, before))));
+            threads.extend(lanes.iter().map(|lane| scope.spawn(|| nemesis.follow(lane))));
             threads.into_iter().map(thread::ScopedJoinHandle::join).collect()
         });
-        let workers = workers.into_iter().map(|(_, agent)| agent);
-        for mut agent in workers.chain(last.into_iter().map(Mutex::into_inner)) {
+        for (_, mut agent) in workers {
             self.report.count_work(&agent.calls);
             self.calls.append(&mut agent.calls);
         }
+        self.calls.extend(round.last_calls());
         let mut episodes = mem::take(&mut *nemesis.episodes.lock());
         episodes.sort_by_key(|episode| episode.span.start);
         for episode in &episodes {

@@ -3,7 +3,7 @@
 //! ```text
 //! round-N/tree-N/     trees, each a new directory
 //! round-N/large-N/    large files, each in a new directory
-//! round-N/last-N/     one change, just before its mount is killed, stopped or cut off
+//! round-N/last-N/     a change just before its mount is killed, stopped or cut off
 //! round-N/shared/     lists, registers, a database and trees that all mounts change
 //! round-N/NAME/       the same, changed by one mount and seldom read by others
 //! round-N-NAME/       a database of one mount, which another visits
@@ -14,6 +14,7 @@
 
 mod cases;
 mod large;
+mod last;
 mod past;
 mod visits;
 
@@ -27,7 +28,6 @@ use fastrand::Rng;
 use parking_lot::Mutex;
 
 use crate::agent::Agent;
-use crate::cluster::CONFINED;
 use crate::history::{Action, Kind, MOUNTS, Micros};
 use crate::plan::pick;
 pub(crate) use cases::GRACES;
@@ -72,8 +72,7 @@ pub(crate) struct Round {
     ids: AtomicU32,
     /// The trees that others know of.
     trees: Mutex<Vec<String>>,
-    /// What was changed just before a fault.
-    last: Mutex<Vec<(Kind, String)>>,
+    last: last::Last,
     /// The large files of each mount.
     large: [Mutex<Vec<large::LargeFile>>; MOUNTS.len()],
     cases: cases::Cases,
@@ -114,8 +113,7 @@ impl Round {
     /// Makes the directories and databases, with an agent of each mount.
     pub(crate) fn prepare(&self, agents: &mut [Agent<'_>]) -> Result<()> {
         let first = self.number % MOUNTS.len();
-        // By the mount that gets no delegations, so that those of its directories are separate.
-        agents[CONFINED].call(Kind::Directory, &self.top(), Action::Make)?;
+        self.prepare_top(agents)?;
         for (mount, place) in [(first, SHARED)].into_iter().chain(MOUNTS.into_iter().enumerate()) {
             let agent = &mut agents[mount];
             agent.call(Kind::Directory, &self.place(place), Action::Make)?;
@@ -146,20 +144,6 @@ impl Round {
         Ok(())
     }
 
-    /// Makes a change in a new directory, which is delegated. Other programs seldom have one
-    /// that has returned within the last moments before a fault.
-    pub(crate) fn change_last(&self, agent: &mut Agent<'_>) -> Result<()> {
-        let id = self.id();
-        let (place, kind) = (format!("last-{id}"), PLAIN[id as usize % PLAIN.len()]);
-        let directory = self.place(&place);
-        if agent.call(Kind::Directory, &directory, Action::Make)?.succeeded() {
-            let path = if kind == Kind::Names { directory } else { self.path(&place, kind) };
-            agent.call(kind, &path, Action::Change { id, sync: false, wait: false })?;
-            self.last.lock().push((kind, path));
-        }
-        Ok(())
-    }
-
     /// When all faults are mended: syncs every mount, and reads everything through every mount.
     pub(crate) fn audit(&self, agents: &mut [Agent<'_>]) -> Result<()> {
         for agent in agents.iter_mut() {
@@ -177,9 +161,7 @@ impl Round {
             for kind in LOCKED {
                 agent.insist(kind, &self.path(SHARED, kind), Action::Inspect)?;
             }
-            for (kind, path) in self.last.lock().iter() {
-                agent.insist(*kind, path, Action::Inspect)?;
-            }
+            self.audit_last(agent)?;
             for database in self.visited() {
                 agent.insist(Kind::Database, &database, Action::Inspect)?;
             }
