@@ -14,8 +14,16 @@ const FIREWALL: &str = "nft 'table ip wall { chain arriving {
     iifname eth0 ip saddr 192.0.2.10-192.0.2.13 udp sport != 4800 drop
     iifname eth0 ip saddr 192.0.2.10-192.0.2.13 udp dport != 4800 drop
 }; }'";
-/// Spares the test the long rests. A dialler that never rests still keeps such entries alive.
-const SHORT_ENTRIES: &str = "echo 2 | tee /proc/sys/net/netfilter/nf_conntrack_udp_timeout*";
+/// Spares the test the long rests. A dialler that never rests still keeps such entries alive. Those
+/// of a link outlast the 2 s between its keep-alive packets.
+///
+/// An expired entry passes its port on to new ones until it is removed, which Linux does about once
+/// a minute, and whenever the entries are listed.
+const SHORT_ENTRIES: &str = "echo 2 >/proc/sys/net/netfilter/nf_conntrack_udp_timeout
+    echo 3 >/proc/sys/net/netfilter/nf_conntrack_udp_timeout_stream
+    list() { cat /proc/net/nf_conntrack || conntrack -L; }
+    list
+    while sleep 0.3; do list; done >/dev/null 2>&1 &";
 
 /// Replica 0 only accepts links, and replica 3 dials the others. Each gets a container and then
 /// another, in which the other replicas and both mounts must reach it.

@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use tracing::warn;
 
 use super::closed::{explain, unsent};
-use super::ports::Port;
+use super::ports::{Port, Ports};
 use super::socket::{Notes, Socket};
 use super::{Code, LinksError};
 use crate::failure::LinkError;
@@ -103,7 +103,8 @@ impl Endpoints {
             let _ = config.max_udp_payload_size(LOOPBACK_DATAGRAM_BYTES);
         }
         let address = socket.local_addr().unwrap_or_else(|_| any_address(true, 0));
-        let notes = Arc::default();
+        let replica = if let Principal::Replica(id) = me { Some(id) } else { None };
+        let notes = Arc::new(Notes::new(Ports::new(replica)));
         let (own, socket) = endpoint(&config, server, socket, &notes)
             .map_err(|error| LinksError::Bind { address, error })?;
         Ok(Self { own, socket, address, fresh: Arc::default(), notes, config })

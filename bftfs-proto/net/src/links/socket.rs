@@ -35,6 +35,10 @@ pub(super) struct Notes {
 }
 
 impl Notes {
+    pub(super) fn new(ports: Ports) -> Self {
+        Self { ports: Mutex::new(ports), warnings: Throttle::default() }
+    }
+
     pub(super) fn ports(&self) -> MutexGuard<'_, Ports> {
         self.ports.lock().unwrap_or_else(PoisonError::into_inner)
     }
