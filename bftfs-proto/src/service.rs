@@ -140,6 +140,20 @@ pub trait Service: Caching {
         nudges: &mut Vec<Nudge>,
     );
 
+    /// Called before that if the session has expired and leaves a [record](crate::expired). The
+    /// service may then keep a record of its own, until [`Self::session_forgotten`].
+    fn session_expires(
+        &self,
+        _state: &mut Tree,
+        _owner: (ClientId, SessionId),
+        _time: Wall,
+        _nudges: &mut Vec<Nudge>,
+    ) {
+    }
+
+    /// The record of an expired session is removed: for newer ones, or with its client's key.
+    fn session_forgotten(&self, _state: &mut Tree, _session: SessionId) {}
+
     /// Whether an operation with this result may have changed something that outlasts its session.
     /// The result is then [kept](crate::expired) when the session expires. Any other operation is
     /// executed again if its reply was lost. So a result with contents should give false.

@@ -82,7 +82,7 @@ pub(super) fn changes(rescue: &Rescue, mountpoint: &Path) -> String {
 /// The first part of the list of lost pages.
 pub(super) fn pages(mountpoint: &Path) -> String {
     format!(
-        "Pages that shared mappings had changed when the mount on {mountpoint:?} ended.\n\
+        "Pages that shared mappings had changed, and the mount on {mountpoint:?} could not write.\n\
          The rest of each file is at the replicas: look for it with `find -inum`.\n"
     )
 }
@@ -222,6 +222,7 @@ fn arguments(path: &dyn Fn(Ino, Option<&[u8]>) -> String, operation: &Operation)
         | O::DoubtLocks { .. }
         | O::ConfirmLocks { .. }
         | O::TakeCustody { .. }
+        | O::ReclaimLocks { .. }
         | O::ReturnCustody { .. }
         | O::Accessed { .. }
         | O::At { .. }

@@ -8,14 +8,16 @@
 //! operations, which pass by the rules of open files and locks.
 
 mod calls;
+mod reclaim;
 mod session;
 mod sources;
 
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use bftfs_fs::{Attributes, Call, Credentials, Ino, LockQuestion, Outcome, nudged_delegation};
 use bftfs_proto::client::{ClientEvent, Failure, How};
-use bftfs_proto::types::{Mono, Now};
+use bftfs_proto::types::{Mono, Now, SessionId};
 use bytes::Bytes;
 
 use crate::behind::output::FileOutput;
@@ -27,6 +29,7 @@ use crate::faults::FileFault;
 pub use self::calls::{FileCall, Notice, OpenId, ReadPolicy, UNKNOWN_GROUPS};
 pub use self::session::{is_of_snapshots, lists_snapshots};
 
+use self::reclaim::{Reclaim, Target};
 use self::session::{Session, Step};
 
 /// See the module.
@@ -34,13 +37,15 @@ use self::session::{Session, Step};
 pub struct FileClient {
     session: Session,
     pub(crate) behind: WriteBehind,
+    reclaim: Reclaim,
 }
 
 impl FileClient {
     /// A client without delegations.
     #[must_use]
     pub fn new(settings: BehindSettings) -> Self {
-        Self { session: Session::default(), behind: WriteBehind::new(settings) }
+        let behind = WriteBehind::new(settings);
+        Self { session: Session::default(), behind, reclaim: Reclaim::default() }
     }
 
     /// Has it violate a rule, for tests of checkers.
@@ -180,6 +185,12 @@ impl FileClient {
         self.session.has_lost_locks(open)
     }
 
+    /// Whether this user's changes fail, because a handle of theirs has lost an exclusive lock.
+    #[must_use]
+    pub fn is_stopped(&self, uid: u32) -> bool {
+        self.session.is_stopped(uid)
+    }
+
     /// The number of files that are open, without directories.
     #[must_use]
     pub fn open_files(&self) -> usize {
@@ -228,8 +239,45 @@ impl FileClient {
         result: Result<Bytes, Failure>,
         cache: &dyn AnswerStore,
     ) {
-        self.behind.answered(now, request, result, cache);
-        self.step(now, cache, Step::note_repeated);
+        if self.reclaim.answered(now, request, &result) {
+            self.behind.answered(now, request, result, cache);
+            self.step(now, cache, Step::note_repeated);
+        } else {
+            self.settle_locks(now, true, cache);
+        }
+    }
+
+    /// The replicas have closed the session. Without a record of it, nothing can be reclaimed.
+    fn lose_session(
+        &mut self,
+        now: Mono,
+        (session, is_settled): (SessionId, bool),
+        cache: &dyn AnswerStore,
+    ) {
+        let custodies = self.behind.custodies.taken().map(Target::Custody);
+        let files = self.session.locked_files().map(|ino| self.target_of(ino));
+        self.reclaim.begin(session, custodies.chain(files).filter(|_| is_settled).collect());
+        self.settle_locks(now, is_settled, cache);
+    }
+
+    fn target_of(&self, ino: Ino) -> Target {
+        self.behind.custodies.taken_with(ino).map_or(Target::File(ino), Target::Custody)
+    }
+
+    /// Tells the layers of the end of the session, once it is known which locks are lost.
+    fn settle_locks(&mut self, now: Mono, is_settled: bool, cache: &dyn AnswerStore) {
+        let Some(outcome) = self.reclaim.outcome() else { return };
+        let is_back = |target| outcome.get(&target) == Some(&true);
+        let kept: BTreeSet<Ino> =
+            self.session.locked_files().filter(|ino| is_back(self.target_of(*ino))).collect();
+        let has_lost = self.session.may_have_locks_outside(&kept)
+            || self.behind.protects_unsent(|custody| !is_back(Target::Custody(custody)));
+        self.behind.session_lost(now, (is_settled, has_lost), cache);
+        self.step(now, cache, |step| step.lose_session(&kept));
+        while let Some(output) = self.session.outputs.pop_front() {
+            self.reclaim.queue(now, output);
+        }
+        self.reclaim.release();
     }
 
     /// An event of the client below.
@@ -241,8 +289,8 @@ impl FileClient {
                     self.behind.wanted(now, top);
                 }
             }
-            &ClientEvent::SessionLost { is_settled } => {
-                self.behind.session_lost(now, (is_settled, self.session.may_have_locks()), cache);
+            &ClientEvent::SessionLost { session, is_settled } => {
+                self.lose_session(now, (session, is_settled), cache);
             }
             ClientEvent::Late(_) => {}
         }
@@ -251,6 +299,9 @@ impl FileClient {
 
     /// The time of [`Self::poll_timeout`] has come.
     pub(crate) fn on_timeout(&mut self, now: Mono, cache: &dyn AnswerStore) {
+        for (request, failure) in self.reclaim.on_timeout(now) {
+            self.behind.answered(now, request, Err(failure), cache);
+        }
         self.behind.on_timeout(now, cache);
         self.step(now, cache, |step| step.on_timeout(now));
     }
@@ -289,7 +340,11 @@ impl FileClient {
     /// The next output, in order. Drain to `None` after each input.
     pub(crate) fn poll_output(&mut self) -> Option<FileOutput> {
         self.session.collect(&mut self.behind);
-        self.session.outputs.pop_front()
+        self.reclaim.poll_output().or_else(|| {
+            let now = self.session.now;
+            let mut outputs = core::iter::from_fn(|| self.session.outputs.pop_front());
+            outputs.find_map(|output| self.reclaim.pass(now, output))
+        })
     }
 
     /// The result of this call, if it is the next output. That spares a driver its bookkeeping for
@@ -307,7 +362,8 @@ impl FileClient {
     /// When its next timer is due.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Mono> {
-        self.behind.poll_timeout().into_iter().chain(self.session.poll_timeout()).min()
+        let all = [self.behind.poll_timeout(), self.session.poll_timeout()];
+        all.into_iter().chain([self.reclaim.poll_timeout()]).flatten().min()
     }
 
     /// Whether a file is delegated to this client.

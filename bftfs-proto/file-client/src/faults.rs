@@ -64,6 +64,8 @@ faults! {
     ForgetLocalLocks = "forget-local-locks";
     /// Files stay usable when their locks end with the session.
     KeepLostLocks = "keep-lost-locks";
+    /// The user of a lost exclusive lock can still change other files.
+    WorkWithoutLock = "work-without-lock";
     /// A wait for a lock relies on its notification.
     NoPolls = "no-polls";
     /// The replicas are not told that a wait was cancelled.

@@ -299,6 +299,7 @@ fn scope(operation: &Operation) -> Scope {
         | Operation::DoubtLocks { .. }
         | Operation::ConfirmLocks { .. }
         | Operation::TakeCustody { .. }
+        | Operation::ReclaimLocks { .. }
         | Operation::ReturnCustody { .. }
         | Operation::Tmpfile { .. }
         | Operation::Holds { .. }

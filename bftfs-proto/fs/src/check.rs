@@ -137,6 +137,8 @@ struct Tables {
     session_locks: BTreeMap<SessionId, SessionLocks>,
     /// The files of which sessions have a record that they locked them.
     locked: BTreeSet<(SessionId, Ino)>,
+    /// The expired sessions in the record of each file, until the index has them too.
+    expired: BTreeSet<(SessionId, Ino)>,
     registry: Option<Registry>,
     clients: BTreeMap<ClientId, RegisteredClient>,
     approvals: Approvals,
@@ -222,6 +224,7 @@ impl Tables {
             }
             table::SESSION_LOCKS => self.read_session_locks(key, &read()?)?,
             table::CUSTODY => self.read_custody(key, &read()?)?,
+            table::EXPIRED_LOCKS..=table::EXPIRED_CUSTODY => self.read_expired(key, &read()?)?,
             table::MEMORY | table::DISK => self.read_capacity(key, &read()?)?,
             table::LEVEL if key.len() == 1 => drop(record::<Levels>(&read()?)?),
             table::REPLICAS if key.len() == 1 => drop(record::<Replicas>(&read()?)?),

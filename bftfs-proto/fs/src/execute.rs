@@ -233,6 +233,9 @@ impl Operation {
             Self::DoubtLocks { ino, owner } => on.change(|fs| fs.doubt_locks(ino, owner)),
             Self::ConfirmLocks { question } => on.change(|fs| fs.confirm_locks(question)),
             Self::TakeCustody { ino } => on.change(|fs| fs.take_custody(ino)),
+            Self::ReclaimLocks { ino, ref sessions, is_custody } => {
+                on.change(|fs| fs.reclaim_locks(ino, sessions, is_custody))
+            }
             Self::ReturnCustody { ino, ref locks } => on.change(|fs| fs.return_custody(ino, locks)),
             Self::Tmpfile { parent, mode } => on.change(|fs| fs.tmpfile(parent, mode)),
             Self::Accessed { ino, ctime } => {

@@ -177,6 +177,7 @@ impl Writer<'_> {
 
     fn sweep_session(&mut self, session: SessionId) {
         self.sweep_locks(session);
+        self.sweep_expired(session);
         let orphans = layout::orphans_key(session);
         while self.may_remove()
             && let Some((key, _)) = self.tree.prefix(&orphans).next()

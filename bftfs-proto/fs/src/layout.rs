@@ -45,8 +45,12 @@
 //! range         33                  the next number when level 3 began, unless nothing was made
 //!               33 last             Later: more numbers of a home, up to this one
 //! custody       34 last             Custody: one session keeps the locks of files up to this one
+//! expired       39 ino              FileLocks: those that sessions held when they expired
+//!               40 session          the client that can reclaim them
+//!               40 session ino      empty: the session has some in the record of that file
+//!               41 last             Custody: one that a session had when it expired
 //! ```
-//! `history/keys.rs` has the tables from 28 to 32, and from 35 on.
+//! `history/keys.rs` has the tables from 28 to 32, and from 35 to 38.
 //!
 //! A fork is the contents of a file. Its number is that of the file at first. A big file that is
 //! truncated gets a new fork, so that the old blocks can be removed later. Bytes without a block,
@@ -148,6 +152,9 @@ pub mod table {
         MAKING = 35, versioned: false;
         AUTHORS = 37, versioned: true;
         RESERVED = 38, versioned: false;
+        EXPIRED_LOCKS = 39, versioned: false;
+        EXPIRED_SESSION = 40, versioned: false;
+        EXPIRED_CUSTODY = 41, versioned: false;
     }
 }
 

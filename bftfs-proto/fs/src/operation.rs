@@ -14,7 +14,7 @@ use core::net::SocketAddr;
 
 use bftfs_proto::Digest;
 use bftfs_proto::auth::PublicKey;
-use bftfs_proto::types::{ClientId, ReplicaId};
+use bftfs_proto::types::{ClientId, ReplicaId, SessionId};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -739,5 +739,16 @@ pub enum Operation {
         /// The encoded call. A nested operation could be nested without end.
         #[serde(skip)]
         data: Bytes,
+    },
+    /// Gives this session the locks of a file that its client's expired sessions held, unless
+    /// anybody has asked for a conflicting one. Returns [`Response::Locked`], with whether this
+    /// session has any now. So it can be repeated.
+    ReclaimLocks {
+        /// The file.
+        ino: Ino,
+        /// The sessions, at most [`bftfs_proto::expired::EXPIRED_SESSIONS_MAX`].
+        sessions: Vec<SessionId>,
+        /// Whether it reclaims the [custody](Self::TakeCustody) that has the file instead.
+        is_custody: bool,
     },
 }

@@ -160,6 +160,7 @@ impl Rule {
             | Operation::DoubtLocks { .. }
             | Operation::ConfirmLocks { .. }
             | Operation::TakeCustody { .. }
+            | Operation::ReclaimLocks { .. }
             | Operation::ReturnCustody { .. }
             | Operation::ReleaseLocks { .. } => true,
             // Readers may lock out writers, but not other readers.

@@ -30,6 +30,7 @@ use crate::layout::{
 use crate::level::{self, LevelOf};
 use crate::operation::Operation;
 use crate::rules::{Admitted, FREE, admit};
+use crate::sessions::locks::expired;
 use crate::sessions::{delegation, home};
 use crate::state::{Circumstances, Reach, Writer};
 
@@ -178,25 +179,26 @@ impl Service for FileSystem {
         time: Wall,
         nudges: &mut Vec<Nudge>,
     ) {
-        let mut writer = Writer {
-            removals: REMOVED_BLOCKS_MAX,
-            began: state.steps(),
-            balance: None,
-            newest: snapshots::newest(state),
-            tree: state,
-            who: &Credentials::default(),
-            now: time.into(),
-            seq: Seq(0),
-            session,
-            client: ClientId(0),
-            reach: Reach::Shared,
-            rule: &FREE,
-            founders: self.founders,
-            nudges,
-        };
-        writer.close_session();
-        writer.forget_report();
-        writer.sweep();
+        self.act_for(state, (ClientId(0), session), time, nudges, |writer| {
+            writer.close_session();
+            writer.forget_report();
+            writer.sweep();
+        });
+    }
+
+    fn session_expires(
+        &self,
+        state: &mut Tree,
+        owner: (ClientId, SessionId),
+        time: Wall,
+        nudges: &mut Vec<Nudge>,
+    ) {
+        self.act_for(state, owner, time, nudges, |writer| writer.expire_session());
+    }
+
+    fn session_forgotten(&self, state: &mut Tree, session: SessionId) {
+        let owner = (ClientId(0), session);
+        self.act_for(state, owner, Wall(0), &mut Vec::new(), |writer| writer.forget_session());
     }
 
     fn is_lasting(&self, result: &Bytes) -> bool {
@@ -248,6 +250,33 @@ impl Service for FileSystem {
 }
 
 impl FileSystem {
+    /// Changes what a session holds, outside of any operation.
+    fn act_for(
+        &self,
+        state: &mut Tree,
+        (client, session): (ClientId, SessionId),
+        time: Wall,
+        nudges: &mut Vec<Nudge>,
+        act: impl FnOnce(&mut Writer<'_>),
+    ) {
+        act(&mut Writer {
+            removals: REMOVED_BLOCKS_MAX,
+            began: state.steps(),
+            balance: None,
+            newest: snapshots::newest(state),
+            tree: state,
+            who: &Credentials::default(),
+            now: time.into(),
+            seq: Seq(0),
+            session,
+            client,
+            reach: Reach::Shared,
+            rule: &FREE,
+            founders: self.founders,
+            nudges,
+        });
+    }
+
     fn circumstances(&self, context: &Context) -> Circumstances {
         Circumstances {
             client: context.client,
@@ -306,6 +335,7 @@ impl FileSystem {
         state.remove(keys::SHORT_DISKS);
         terms::forget_makers(state);
         approvals::begin_restored(state, time.into());
+        expired::forget_all(state);
         for session in sessions(state) {
             self.session_closed(state, session, time, &mut Vec::new());
             state.unload();

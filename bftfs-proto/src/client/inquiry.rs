@@ -17,11 +17,14 @@ use super::{Client, ClientEvent, ClientOutput, Failure, How};
 impl Client {
     /// The replicas say of this call that its session does not exist.
     pub(super) fn lose_session(&mut self, call: Call) {
+        let Tag::Ordered(session, ..) = call.tag else { return };
+        self.session = None;
         self.reset_cache();
         self.calls.insert(Call::new(call.submission, call.tag, call.question, self.now));
-        match self.session.take().filter(|_| self.calls.is_any_ordered_awaited()) {
-            Some(session) => self.inquire(session),
-            None => self.settle_session(Some(&ExpiredSession::new())),
+        if self.calls.is_any_ordered_awaited() {
+            self.inquire(session);
+        } else {
+            self.settle_session(session, Some(&ExpiredSession::new()));
         }
     }
 
@@ -32,15 +35,15 @@ impl Client {
     }
 
     /// A quorum has answered. Replicas of release 0.5.0 treat the question as any other read.
-    pub(super) fn on_record(&mut self, answer: Answer) {
-        let Answer::Result(record) = answer else { return self.settle_session(None) };
-        self.settle_session(codec::decode(&record.to_bytes()).ok().as_ref());
+    pub(super) fn on_record(&mut self, session: SessionId, answer: Answer) {
+        let Answer::Result(record) = answer else { return self.settle_session(session, None) };
+        self.settle_session(session, codec::decode(&record.to_bytes()).ok().as_ref());
     }
 
     /// Ends the calls of the lost session, and opens the next one.
-    fn settle_session(&mut self, record: Option<&ExpiredSession>) {
+    fn settle_session(&mut self, session: SessionId, record: Option<&ExpiredSession>) {
         self.inquiry = None;
-        let lost = ClientEvent::SessionLost { is_settled: record.is_some() };
+        let lost = ClientEvent::SessionLost { session, is_settled: record.is_some() };
         if let Some(record) = record {
             self.calls.drain_ordered().into_iter().for_each(|call| self.settle_call(call, record));
         }

@@ -623,7 +623,7 @@ fn an_idle_user_is_told_that_the_session_was_lost() {
     let gone = reply(ordered(1), Answer::NoSession);
     assert_eq!([mount.receive(0, &gone), mount.receive(1, &gone)], [[], []]);
     let told = [
-        Sent::Event(ClientEvent::SessionLost { is_settled: true }),
+        Sent::Event(ClientEvent::SessionLost { session: SessionId(1), is_settled: true }),
         Sent::Request(Body::Open(2, 10)),
     ];
     assert_eq!(mount.receive(2, &gone), told);

@@ -86,6 +86,8 @@ branches! {
     LossReported "loss-reported" "An fsync reports a write-back error.",
     SessionLost "session-lost" "A mount finds its session closed.",
     LockLost "lock-lost" "A write fails because its lock was lost.",
+    LockReclaimed "lock-reclaimed" "A write succeeds under a lock from an earlier session.",
+    UserStopped "user-stopped" "A change of another file fails, because a rival has got the lock.",
     LockRefused "lock-refused" "A request for a lock is refused.",
     LockedLocally "locked-locally" "A mount grants a lock without the replicas.",
     AwayWithLocalLock "away-with-local-lock" "Another mount asks for it while that is away.",

@@ -260,7 +260,10 @@ impl Programs {
                 mounted.save(rescue);
                 format!("saves {} changes", rescue.changes().count())
             }
-            HostOutput::Client(ClientOutput::Event(ClientEvent::SessionLost { is_settled })) => {
+            HostOutput::Client(ClientOutput::Event(ClientEvent::SessionLost {
+                is_settled,
+                ..
+            })) => {
                 (mounted.losses, mounted.has_lost_session) = (mounted.losses + 1, true);
                 kernel.cases.insert(Case::SessionLost);
                 if !kernel.troubles.may_have_lost_session(0..now, mount) {

@@ -157,6 +157,20 @@ impl<S: Service> Service for Marked<S> {
         self.0.session_closed(state, session, time, nudges);
     }
 
+    fn session_expires(
+        &self,
+        state: &mut Tree,
+        owner: (ClientId, SessionId),
+        time: Wall,
+        nudges: &mut Vec<Nudge>,
+    ) {
+        self.0.session_expires(state, owner, time, nudges);
+    }
+
+    fn session_forgotten(&self, state: &mut Tree, session: SessionId) {
+        self.0.session_forgotten(state, session);
+    }
+
     fn is_lasting(&self, result: &Bytes) -> bool {
         self.0.is_lasting(result)
     }

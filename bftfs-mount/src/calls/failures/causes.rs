@@ -54,6 +54,9 @@ impl Failed {
                 has_lost.then_some("changes of this file were lost")
             }
             _ if has_lost_locks => Some("the file's locks were lost: open it again"),
+            _ if connection.files(|files| files.is_stopped(self.who.uid)) => {
+                Some("a process of this user has lost an exclusive lock: end that process")
+            }
             Kind::Read | Kind::Write if has_lost => {
                 Some("changes or contents of this file were lost")
             }

@@ -101,9 +101,14 @@ impl Custodies {
         self.all.values_mut().for_each(|custody| custody.is_returning = true);
     }
 
-    /// Whether a lock that was released here may have protected a change from this position on.
-    pub(super) fn may_protect(&self, position: u64) -> bool {
-        self.all.values().any(|custody| position < custody.until)
+    /// Those whose locks only this mount knows, by the file that their requests name.
+    pub(crate) fn taken(&self) -> impl Iterator<Item = Ino> {
+        self.all.iter().filter(|(_, custody)| custody.taken.is_some()).map(|(name, _)| *name)
+    }
+
+    /// The one of these that has the locks of a file.
+    pub(crate) fn taken_with(&self, ino: Ino) -> Option<Ino> {
+        self.taken().find(|name| self.all[name].covers(ino))
     }
 
     fn locks(&self) -> usize {
@@ -112,6 +117,13 @@ impl Custodies {
 }
 
 impl WriteBehind {
+    /// Whether a lock that was released here, in one of these custodies, may have protected a
+    /// change that is unsent.
+    pub(crate) fn protects_unsent(&self, is_meant: impl Fn(Ino) -> bool) -> bool {
+        let oldest = self.resends.oldest().unwrap_or_else(|| self.log.first());
+        self.custodies.all.iter().any(|(name, custody)| oldest < custody.until && is_meant(*name))
+    }
+
     /// Executes an operation on locks in a delegation that stands, or sends it on. A delegation
     /// ends with its session, so the custody stands too.
     pub(super) fn lock_here(
@@ -157,7 +169,8 @@ impl WriteBehind {
         let mut locks = table.get(ino);
         let others = count - locks.held.len();
         let outcome = held.lock(last, submission.call.clone(), (ino, &mut locks));
-        if matches!(outcome, Ok(Response::Waiting | Response::Asked { .. }))
+        // The replicas may let an open file keep its rights.
+        if matches!(outcome, Ok(Response::Waiting | Response::Asked { .. }) | Err(Errno::EACCES))
             || others + locks.held.len() > CUSTODY_LOCKS_MAX
         {
             return None;

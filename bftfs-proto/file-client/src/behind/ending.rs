@@ -28,17 +28,16 @@ pub(super) enum Ending {
 }
 
 impl WriteBehind {
-    /// The replicas closed the session: it holds nothing any more. If it `had_locks`, all changes
-    /// fail that they lack: these may rely on the locks.
+    /// The replicas closed the session: it holds nothing any more. If the mount `has_lost_locks`,
+    /// all changes fail that they lack: these may rely on the locks.
     pub(crate) fn session_lost(
         &mut self,
         now: Mono,
-        (is_settled, had_locks): (bool, bool),
+        (is_settled, has_lost_locks): (bool, bool),
         known: &dyn AnswerStore,
     ) {
         self.now = now;
-        let oldest = self.resends.oldest().unwrap_or_else(|| self.log.first());
-        let ending = if had_locks || self.custodies.may_protect(oldest) {
+        let ending = if has_lost_locks {
             self.void_until = self.last_request;
             let void: Vec<u64> = self.requests().filter(|it| self.is_void(*it)).collect();
             self.outputs.extend(void.into_iter().map(FileOutput::Withdraw));

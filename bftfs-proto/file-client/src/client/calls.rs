@@ -181,8 +181,17 @@ pub enum Notice {
     /// Somebody asks whether a locked file is still open. Pass on all closes that programs have
     /// made so far, and then call [`FileClient::drained`](super::FileClient::drained).
     Drain(LockQuestion),
-    /// The replicas closed the session, in which so many open files had locks.
+    /// The replicas closed the session, and the locks of so many open files are lost.
     LocksLost(usize),
+    /// One of these locks was exclusive. Its user's changes fail until its handle is closed.
+    UserStopped {
+        /// The file.
+        ino: Ino,
+        /// The user who opened it.
+        uid: u32,
+        /// The process that took the lock.
+        pid: u32,
+    },
     /// Work in the background has failed, and is tried again.
     Retrying {
         /// What could not be done.

@@ -125,7 +125,7 @@ enum Work {
 pub(super) struct Session {
     /// Whether a call was ever started. Until then, orphans and locks are the driver's concern.
     is_used: bool,
-    now: Mono,
+    pub(super) now: Mono,
     wall: Wall,
     /// Orders everything that begins.
     last_number: u64,
@@ -190,9 +190,19 @@ impl Session {
         handle.is_some_and(|handle| self.locks.losses(handle.ino) > handle.lost_locks)
     }
 
-    /// Whether a program may rely on a lock. A driver that starts no calls keeps its own.
-    pub(super) fn may_have_locks(&self) -> bool {
-        !self.is_used || self.locks.are_granted()
+    pub(super) fn is_stopped(&self, uid: u32) -> bool {
+        self.locks.forfeits.stop(uid)
+    }
+
+    /// The files on which programs rely on locks, some more than once.
+    pub(super) fn locked_files(&self) -> impl Iterator<Item = Ino> {
+        self.locks.granted_files()
+    }
+
+    /// Whether a program may rely on a lock of another file. A driver that starts no calls keeps
+    /// its own.
+    pub(super) fn may_have_locks_outside(&self, files: &BTreeSet<Ino>) -> bool {
+        !self.is_used || self.locked_files().any(|ino| !files.contains(&ino))
     }
 
     pub(super) fn disable_async_append(&mut self, open: OpenId) {
@@ -334,8 +344,16 @@ impl<'a> Step<'a> {
         }
     }
 
-    /// An event of the client below. The calls that it has ended continue only afterwards, so no
-    /// change follows them under a lost lock.
+    /// The session has ended, with all locks but those of these files. The calls that this has
+    /// ended continue only afterwards, so no change follows them under a lost lock.
+    pub(super) fn lose_session(&mut self, kept: &BTreeSet<Ino>) {
+        if self.session.is_used {
+            self.lose_locks(kept);
+            self.restart_renewal();
+        }
+    }
+
+    /// An event of the client below.
     pub(super) fn handle(&mut self, event: &ClientEvent) {
         match event {
             _ if !self.session.is_used => {}
@@ -343,10 +361,7 @@ impl<'a> Step<'a> {
                 Some(round) => self.gather(round),
                 None => self.notified(about),
             },
-            ClientEvent::SessionLost { .. } => {
-                self.lose_locks();
-                self.restart_renewal();
-            }
+            ClientEvent::SessionLost { .. } => {}
             ClientEvent::Late(_) if self.session.breaks(FileFault::IgnoreLate) => {}
             ClientEvent::Late(result) => self.late(result),
         }

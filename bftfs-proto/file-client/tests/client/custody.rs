@@ -9,7 +9,7 @@ use crate::rig::{Rig, SECOND, kind};
 
 /// The first client makes a directory with a file, and locks until it asks for custody. Owner 9
 /// keeps byte 9.
-fn ask(rig: &mut Rig) -> (Ino, File) {
+pub(crate) fn ask(rig: &mut Rig) -> (Ino, File) {
     let mkdir = Operation::Mkdir { parent: ROOT, name: "d".into(), mode: 0o755 };
     let top = attributes(rig.call(0, plain(mkdir))).ino;
     let file = rig.create(0, top, "a");

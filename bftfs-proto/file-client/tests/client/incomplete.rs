@@ -48,8 +48,7 @@ fn an_unlock_that_waits_for_lost_writes_fails() {
         rig.call(0, file.lock(1)).unwrap();
         cut_off(&mut rig, [file.write("data")]);
         let unlock = rig.start(0, file.unlock(1));
-        rig.expire_session(0);
-        rig.resume();
+        rig.expire_and_contest(0, file.ino);
         assert_eq!((rig.outcome(unlock), rig.sent(kind!(TakeCustody))), (EIO, earlier_locks));
     }
 }

@@ -1,9 +1,9 @@
 //! Taking and releasing locks, with requests that fail or overtake each other.
 
 use bftfs_file_client::Notice;
-use bftfs_fs::{Operation, ROOT, SetAttributes, Touch};
+use bftfs_fs::{LockClass, Operation, ROOT, Response, SetAttributes, Touch};
 
-use crate::rig::calls::{DONE, EIO, File, TIMED_OUT, byte, truncate, write};
+use crate::rig::calls::{DONE, EIO, File, TIMED_OUT, byte, plain, truncate, write};
 use crate::rig::{Rig, SECOND, kind};
 
 /// The first client has a file open, and owner 1 has locked it.
@@ -169,7 +169,8 @@ fn a_lost_session_concerns_the_files_that_had_locks() {
     rig.hold(kind!(SetLockOf));
     rig.start(0, other.lock(1));
     rig.lose_session(0);
-    assert_eq!(rig.mounts[0].notices, [Notice::LocksLost(1)], "the other held nothing yet");
+    let told = [Notice::UserStopped { ino: file.ino, uid: 0, pid: 1 }, Notice::LocksLost(1)];
+    assert_eq!(rig.mounts[0].notices, told, "the other held nothing yet");
     let new = rig.open(0, file.ino);
     let have_lost = [file, same, other, new].map(|it| rig.files(0).has_lost_locks(it.open));
     assert_eq!(have_lost, [true, true, false, false]);
@@ -206,4 +207,20 @@ fn a_write_that_waits_while_its_lock_is_lost_is_not_sent() {
     let writing = rig.start(0, file.write("text"));
     rig.lose_session(0);
     assert_eq!((rig.outcome(writing), rig.sent(kind!(Write))), (EIO, 0));
+}
+
+#[test]
+fn a_question_does_not_overtake_the_release_that_follows_a_close() {
+    for has_failed in [false, true] {
+        let (mut rig, file) = locked();
+        rig.hold(kind!(ReleaseLocks));
+        rig.close(file);
+        if has_failed {
+            rig.drop_held();
+        }
+        let (ino, lock, class) = (file.ino, byte(0, 2), LockClass::Fcntl);
+        let asking = rig.start(0, plain(Operation::GetLockOf { ino, lock, class }));
+        rig.resume();
+        assert_eq!(rig.outcome(asking), Ok(Response::Conflict(None)));
+    }
 }

@@ -23,6 +23,7 @@ mod overlaps;
 mod paths;
 mod pieces;
 mod reads;
+mod reclaim;
 mod refusals;
 mod renewal;
 mod resend;

@@ -133,12 +133,26 @@ fn nothing_goes_into_the_next_session_if_a_lock_was_lost() {
         cut_off(&mut rig, [file.write("data")].into_iter().chain(unlock));
         let makes = rig.start(0, plain(fs::mkdir(top, "done", 0o777)));
         let elsewhere = rig.start(0, plain(fs::symlink(ROOT, "done", "d")));
-        rig.expire_session(0);
+        rig.expire_and_contest(0, lock.ino);
         assert_eq!([rig.result(makes), rig.result(elsewhere)], [SESSION_LOST; 2]);
-        // A request that was withdrawn has not left the agreement's client.
-        let withdrawn = rig.requests.iter().position(|request| request.is_withdrawn);
-        rig.fail(withdrawn.unwrap(), Failure::Deadline);
         assert_eq!(finish(&mut rig, file), (EIO, "".into()));
+    }
+}
+
+#[test]
+fn writes_are_sent_again_under_a_lock_that_was_reclaimed() {
+    for earlier_locks in [0, 1] {
+        let (mut rig, _, file) = scene(LEVEL);
+        for _ in 0..earlier_locks {
+            [file.lock(1), file.unlock(1)].into_iter().for_each(|call| drop(rig.call(0, call)));
+        }
+        rig.call(0, file.lock(1)).unwrap();
+        cut_off(&mut rig, [file.write("data")]);
+        rig.expire_session(0);
+        rig.resume();
+        assert!(rig.is_locked(file.ino));
+        assert_eq!(rig.sent(kind!(ReturnCustody)), earlier_locks);
+        assert_eq!(finish(&mut rig, file), (DONE, "data".into()));
     }
 }
 

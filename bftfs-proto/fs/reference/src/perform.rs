@@ -12,7 +12,8 @@ impl Reference {
     /// Executes an operation.
     ///
     /// The model has neither limits on the size of calls nor a registry of clients. Its snapshots
-    /// take no room, and it has no schedules.
+    /// take no room, and it has no schedules. Every client may be root, so whatever uses an open
+    /// file is allowed.
     pub fn perform(&mut self, at: Occasion<'_>, operation: &Operation) -> Outcome {
         self.caller.1 = at.session;
         self.end_graces(at.now);
@@ -91,7 +92,7 @@ impl Reference {
             Operation::Getxattr { ino, name } => self.getxattr(who, *ino, name),
             Operation::Listxattr { ino } => self.listxattr(who, *ino),
             Operation::Removexattr { ino, name } => self.removexattr(at, *ino, name),
-            Operation::Seek { ino, offset, sought } => self.seek(at, *ino, *offset, *sought),
+            Operation::Seek { ino, offset, sought } => self.seek(*ino, *offset, *sought),
             Operation::Allocate { ino, offset, length, how } => {
                 self.check_disks(true)?;
                 self.allocate(at, *ino, (*offset, *length), *how)
@@ -139,6 +140,7 @@ impl Reference {
             | Operation::DoubtLocks { .. }
             | Operation::ConfirmLocks { .. }
             | Operation::TakeCustody { .. }
+            | Operation::ReclaimLocks { .. }
             | Operation::ReturnCustody { .. }
             | Operation::Tmpfile { .. }
             | Operation::Accessed { .. }
@@ -209,8 +211,6 @@ impl Reference {
     ) -> Outcome {
         let file = self.file(ino)?;
         readable(file)?;
-        let x = file.stat.kind == FileType::Regular && may(at.who, file, 1).is_ok();
-        when(Errno::EACCES, !(owner(at.who, file) || may(at.who, file, 4).is_ok() || x))?;
         let end = file.size.min(offset.saturating_add(u64::from(length)));
         let data: Vec<u8> = (offset..end).map(|offset| file.byte(offset)).collect();
         let touch = if length > 0 { touch } else { Touch::Never };
@@ -347,7 +347,7 @@ impl Reference {
             let may = root || owns && (gid == stat.gid || in_group(at.who, gid));
             when(Errno::EPERM, !may)?;
         }
-        if set.size.is_some() && !(open && owns) {
+        if set.size.is_some() && !open {
             may(at.who, file, 2)?;
         }
         let implied = set.atime.is_none() && set.mtime == Some(SetTime::Now) && set.size.is_some();
@@ -412,7 +412,6 @@ impl Reference {
     fn write(&mut self, at: Occasion<'_>, ino: Ino, offset: Option<u64>, data: &Bytes) -> Outcome {
         let file = self.file(ino)?;
         readable(file)?;
-        when(Errno::EACCES, !owner(at.who, file) && may(at.who, file, 2).is_err())?;
         let offset = offset.unwrap_or(file.size);
         let end = u128::from(offset) + data.len() as u128;
         when(Errno::EFBIG, end > i64::MAX as u128)?;

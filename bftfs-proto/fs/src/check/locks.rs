@@ -4,13 +4,13 @@
 use alloc::collections::BTreeMap;
 use alloc::format;
 
-use bftfs_proto::types::SessionId;
+use bftfs_proto::types::{ClientId, SessionId};
 
 use super::{Tables, View, record};
 use crate::attributes::{FileType, Ino};
-use crate::layout::{self, FILE_BYTES_MAX};
+use crate::layout::{self, FILE_BYTES_MAX, table};
 use crate::sessions::locks::custody::Custody;
-use crate::sessions::locks::{Claim, FileLocks, SessionLocks};
+use crate::sessions::locks::{Claim, FileLocks, Record as _, SessionLocks};
 
 impl FileLocks {
     /// Whether ranges are valid and sorted, and locks of one owner and class do not overlap.
@@ -44,6 +44,33 @@ impl Tables {
         Some(())
     }
 
+    /// No record of an expired session conflicts with a lock that is held, or lacks its index.
+    pub(super) fn read_expired(&mut self, key: &[u8], bytes: &[u8]) -> Option<()> {
+        if let Some((session, ino)) = layout::split_two(key) {
+            let is_index = key[0] == table::EXPIRED_SESSION && bytes.is_empty();
+            return (is_index && self.expired.remove(&(SessionId(session), Ino(ino))))
+                .then_some(());
+        }
+        let ino = Ino(layout::number_of(key)?);
+        let is_void = match key[0] {
+            table::EXPIRED_LOCKS => {
+                let locks = FileLocks::decode(bytes).filter(FileLocks::is_sound)?;
+                self.expired.extend(locks.owners().iter().map(|owner| (owner.session, ino)));
+                let mut live = self.locks.get(&ino).into_iter().flat_map(|live| &live.held);
+                live.any(|claim| locks.held.iter().any(|held| held.conflicts(claim)))
+            }
+            table::EXPIRED_CUSTODY => {
+                let Custody { first, session } =
+                    record(bytes).filter(|it: &Custody| it.first <= ino)?;
+                let mut live = self.locks.range(first..=ino).flat_map(|(_, live)| &live.held);
+                live.any(|claim| claim.owner.session != session)
+            }
+            _ => return record::<ClientId>(bytes).map(drop),
+        };
+        self.require(!is_void, || format!("expired locks of inode {ino} conflict with others"));
+        Some(())
+    }
+
     pub(super) fn check_locks(&mut self, view: &View<'_>) {
         let mut sessions: BTreeMap<SessionId, SessionLocks> = BTreeMap::new();
         for (ino, locks) in self.locks.clone() {
@@ -72,6 +99,8 @@ impl Tables {
         self.require(counted == sessions, || {
             format!("sessions count their locks as {counted:?} but they are {sessions:?}")
         });
+        let unlisted = self.expired.len();
+        self.require(unlisted == 0, || format!("{unlisted} expired locks are not in the index"));
         let lost = self.locked.len();
         self.require(lost == 0, || format!("{lost} files are recorded as locked but are not"));
     }

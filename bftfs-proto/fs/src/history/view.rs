@@ -116,6 +116,7 @@ impl Operation {
             | Self::ChangeHistory(_)
             | Self::ReportHistory { .. }
             | Self::TakeCustody { .. }
+            | Self::ReclaimLocks { .. }
             | Self::ReturnCustody { .. }
             | Self::RetainedTop { .. }
             | Self::ReclaimGrant { .. } => false,

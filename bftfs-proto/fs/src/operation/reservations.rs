@@ -122,6 +122,7 @@ impl Operation {
             | Self::ChangeHistory(_)
             | Self::ReportHistory { .. }
             | Self::TakeCustody { .. }
+            | Self::ReclaimLocks { .. }
             | Self::ReturnCustody { .. }
             | Self::RetainedTop { .. }
             | Self::ReclaimGrant { .. } => None,

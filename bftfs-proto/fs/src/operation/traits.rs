@@ -162,6 +162,7 @@ properties! {
     WithdrawRequest:   "withdraw request",    4,          false, false, [],     [];
     LaneLog:           "log",                 6,          false, false, [data], [];
     IfUnchanged:       "if-unchanged",        6,          false, false, [data], [];
+    ReclaimLocks:      "reclaim-locks",       6,          false, false, [],     [];
 }
 
 impl HistoryChange {

@@ -11,6 +11,7 @@
 mod claim;
 pub(crate) mod custody;
 mod doubt;
+pub(crate) mod expired;
 mod record;
 
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -42,6 +43,8 @@ const DEADLOCK_STEPS_MAX: usize = 256;
 /// Passes over the waiters in one operation. A lock that could be granted after that is granted
 /// when its owner asks again.
 const GRANT_ROUNDS_MAX: usize = 4;
+/// The locks of one file count as much as removing this many blocks.
+const FILE_COST: usize = 8;
 
 /// The locks of one file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -357,6 +360,7 @@ impl Writer<'_> {
     fn pass_on(&mut self, ino: Ino, before: &FileLocks, mut after: FileLocks) -> Vec<Owner> {
         let served = after.grant();
         let holders = after.held.iter().map(|held| held.owner).collect();
+        self.void_expired(ino, &after);
         self.save_locks(ino, before, after);
         self.nudge(ino, served);
         holders
@@ -397,17 +401,16 @@ impl Writer<'_> {
     /// Removes all locks of a file that no longer exists.
     pub(crate) fn drop_locks(&mut self, ino: Ino) {
         self.release_locks_of(ino, |_| true);
+        self.drop_expired(ino);
     }
 
     /// Removes the locks of a closed session, within the limit of this operation.
     pub(crate) fn sweep_locks(&mut self, session: SessionId) {
-        /// The locks of one file count as much as removing this many blocks.
-        const FILE_COST: usize = 8;
         while self.may_remove()
             && let Some(ino) = self.locked_by(session)
         {
             self.removals = self.removals.saturating_sub(FILE_COST);
-            self.release_locks_of(ino, |owner| owner.session == session);
+            self.release_closed(session, ino);
         }
     }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 const DOCUMENT: &str = include_str!("../../../../docs/semantics.md");
-const TESTS: [(&str, &str); 29] = [
+const TESTS: [(&str, &str); 30] = [
     ("acl", include_str!("acl.rs")),
     ("append_only", include_str!("history/append_only.rs")),
     ("approvals", include_str!("approvals.rs")),
@@ -25,6 +25,7 @@ const TESTS: [(&str, &str); 29] = [
     ("model::unnamed", include_str!("model/unnamed.rs")),
     ("names", include_str!("names.rs")),
     ("ranges", include_str!("ranges.rs")),
+    ("reclaims", include_str!("reclaims.rs")),
     ("requests", include_str!("requests.rs")),
     ("reservations", include_str!("history/reservations.rs")),
     ("retention", include_str!("history/retention.rs")),

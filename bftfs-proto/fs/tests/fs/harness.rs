@@ -198,6 +198,13 @@ impl Host {
         self.check();
     }
 
+    /// Closes a session of this client as one that has expired.
+    pub(crate) fn expire(&mut self, client: ClientId, session: SessionId) {
+        let time = Wall(self.time + 1);
+        self.service.session_expires(&mut self.tree, (client, session), time, &mut Vec::new());
+        self.close(session);
+    }
+
     pub(crate) fn begin_anew(&mut self) {
         self.service.begin_anew(&mut self.tree, Wall(self.time));
         self.check();

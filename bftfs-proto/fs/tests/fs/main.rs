@@ -23,6 +23,7 @@ mod lost;
 mod model;
 mod names;
 mod ranges;
+mod reclaims;
 mod replicas;
 mod requests;
 mod rights;

@@ -27,6 +27,8 @@ impl<S: Service> State<S> {
             let place = [self.executed.0, id.0].map(u64::to_be_bytes);
             let key = [&records_of(client)[..], place.as_flattened()].concat();
             self.sessions.insert(&key, codec::encode(&self.last_requests(id)));
+            let owner = (client, id);
+            self.change(|service, tree, nudges| service.session_expires(tree, owner, time, nudges));
         }
         self.close(id, time);
     }
@@ -53,6 +55,8 @@ impl<S: Service> State<S> {
         let keys: Vec<Vec<u8>> = all.map(|(key, _)| key.into()).collect();
         for key in &keys[..keys.len().saturating_sub(kept)] {
             self.sessions.remove(key);
+            let id = SessionId(u64::from_be_bytes(*key.last_chunk().expect("it ends with that")));
+            self.change(|service, tree, _| service.session_forgotten(tree, id));
         }
     }
 

@@ -29,7 +29,8 @@ fn record() -> Answer {
 }
 
 fn lost(is_settled: bool) -> [Sent; 2] {
-    [Sent::Event(ClientEvent::SessionLost { is_settled }), Sent::Request(Body::Open(2, 10))]
+    let event = ClientEvent::SessionLost { session: SessionId(1), is_settled };
+    [Sent::Event(event), Sent::Request(Body::Open(2, 10))]
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 use bftfs_file_client::FileCall;
-use bftfs_fs::{Errno, Ino, Lock, LockClass, LockKind, ROOT};
+use bftfs_fs::{Errno, Ino, Lock, LockClass, LockKind, Operation, ROOT, SetAttributes};
 
 use crate::coverage::Case;
 
@@ -125,7 +125,7 @@ impl Locks {
         }
         let signal_at = if me.one_in(4) { me.now() + me.moment() } else { u64::MAX };
         if self.take(me, claim, (!me.one_in(3)).then_some(signal_at)).await.is_ok() {
-            let _written = hold(me, &claim).await;
+            let _written = self.hold(me).await;
             self.update(me, |claim| claim.is_held = false);
             if me.one_in(3) && me.call(claim.call(LockKind::Unlock, false)).await.is_ok() {
                 self.end(me);
@@ -187,6 +187,45 @@ impl Locks {
         result
     }
 
+    /// Works under a lock.
+    async fn hold(&self, me: &Process<'_>) -> Returns {
+        let claim = self.claims.borrow()[&me.id];
+        for _ in 0..me.draw(1..3) {
+            if me.one_in(4) {
+                // A child closes the descriptor that it has inherited.
+                me.call(FileCall::Flush { open: claim.file.open, owner: me.number() }).await?;
+            }
+            let outage = me.tempt(Point::Locked);
+            let pause =
+                outage.map(|lasts| me.pick(&[0, lasts - SECOND, lasts, lasts + 5 * SECOND]));
+            me.sleep(pause.unwrap_or(0) + me.moment()).await;
+            if claim.lock.kind == LockKind::Write {
+                if pause.is_some_and(|pause| pause > 0) && me.id.is_multiple_of(2) {
+                    self.work_elsewhere(me, &claim).await;
+                }
+                let written = me.write(claim.file, None, me.id, false).await;
+                let has_failed = written == Err(Failed::With(Errno::EIO));
+                me.note(Case::LockLost, has_failed && claim.may_be_lost(me));
+                let is_old =
+                    claim.is_of_first_session && me.kernel().mounts[me.mount].has_lost_session;
+                me.note(Case::LockReclaimed, written.is_ok() && is_old);
+                written?;
+            }
+        }
+        Ok(())
+    }
+
+    /// I66: once a rival has got its exclusive lock, a program changes no other file either.
+    async fn work_elsewhere(&self, me: &Process<'_>, claim: &Claim) {
+        let rival = self.rivals(claim).into_iter().find(|it| it.granted > claim.granted);
+        let set = SetAttributes { uid: Some(0), ..SetAttributes::default() };
+        let changed = me.plain(Operation::Setattr { ino: ROOT, set, open: false }).await;
+        me.require(rival.is_none() || changed.is_err(), || {
+            format!("I66: the program with {claim:?} works on after {rival:?}")
+        });
+        me.note(Case::UserStopped, rival.is_some() && changed == Err(Failed::With(Errno::EIO)));
+    }
+
     /// I38: no write takes effect after a conflicting lock was granted and used. I40: no lock is
     /// left in the end.
     pub(super) async fn audit(&self, me: &Process<'_>) -> Returns {
@@ -205,28 +244,6 @@ impl Locks {
         }
         Ok(())
     }
-}
-
-/// Works under a lock.
-async fn hold(me: &Process<'_>, claim: &Claim) -> Returns {
-    for _ in 0..me.draw(1..3) {
-        if me.one_in(4) {
-            // A child closes the descriptor that it has inherited.
-            me.call(FileCall::Flush { open: claim.file.open, owner: me.number() }).await?;
-        }
-        let outage = me.tempt(Point::Locked);
-        let pause = outage.map(|lasts| me.pick(&[0, lasts - SECOND, lasts, lasts + 5 * SECOND]));
-        me.sleep(pause.unwrap_or(0) + me.moment()).await;
-        if claim.lock.kind == LockKind::Write {
-            let written = me.write(claim.file, None, me.id, false).await;
-            me.note(
-                Case::LockLost,
-                written == Err(Failed::With(Errno::EIO)) && claim.may_be_lost(me),
-            );
-            written?;
-        }
-    }
-    Ok(())
 }
 
 /// I34: a program that sleeps for longer than a session lasts still has its lock.

@@ -173,7 +173,7 @@ impl<S: Service> Replay<S> {
     }
 
     /// Keeps the last requests of a session, except those known to have had no lasting effect.
-    fn leave_record(&mut self, id: SessionId) {
+    fn leave_record(&mut self, id: SessionId, time: Wall) {
         let Session { client, last, results, .. } = &self.sessions[&id];
         if client.as_replica().is_some() || self.service.level(&self.tree) < RECORDS_LEVEL {
             return;
@@ -189,6 +189,7 @@ impl<S: Service> Replay<S> {
             (*client, Record { session: id, requests: requests.collect(), removed: None });
         self.records.entry(client).or_default().push(record);
         self.remove_records(client, RECORDS_MAX);
+        self.service.session_expires(&mut self.tree, (client, id), time, &mut Vec::new());
     }
 
     /// Has the records name no request.
@@ -201,6 +202,7 @@ impl<S: Service> Replay<S> {
     fn remove_records(&mut self, client: ClientId, kept: usize) {
         for record in self.records.get_mut(&client).into_iter().flatten().rev().skip(kept) {
             record.removed.get_or_insert(self.seq);
+            self.service.session_forgotten(&mut self.tree, record.session);
         }
     }
 
@@ -215,7 +217,7 @@ impl<S: Service> Replay<S> {
         let (clock, stride) = (self.clock, patience / 90);
         if before / stride != clock / stride {
             for id in self.sessions_with(|session| clock - session.active > patience) {
-                self.leave_record(id);
+                self.leave_record(id, time);
                 self.close(id, time);
             }
         }

@@ -108,6 +108,7 @@ fn each_fault_of_the_file_client_is_found() {
             FileFault::GrantQueued => ("I37", 7),
             FileFault::ForgetLocalLocks => ("I37", 7),
             FileFault::KeepLostLocks => ("I38", 116),
+            FileFault::WorkWithoutLock => ("I66", 1),
             FileFault::NoPolls => ("I39", 29),
             FileFault::KeepWait => ("I40", 46),
             FileFault::NoPendingRelease => ("I40", 271),

@@ -147,6 +147,7 @@ fn needs(Call { credentials, operation }: &Call) -> Vec<Need> {
         | Operation::DoubtLocks { .. }
         | Operation::ConfirmLocks { .. }
         | Operation::TakeCustody { .. }
+        | Operation::ReclaimLocks { .. }
         | Operation::ReturnCustody { .. }
         | Operation::Redelegate { .. }
         | Operation::RedelegateRanges { .. }

@@ -217,6 +217,8 @@ impl Step<'_> {
             return self.start_remove(job, call, false);
         } else if let Operation::Lookup { parent, name } = operation {
             self.look_up(&mut job, (*parent, name.clone()));
+        } else if let Operation::GetLockOf { ino, .. } = *operation {
+            job.waits.extend(self.unlocks_of(ino));
         } else if let Operation::Statfs = operation {
             // Removed files that nobody has open must not count.
             job.waits.push(Key::Releases);
@@ -293,6 +295,12 @@ impl Step<'_> {
     pub(super) fn perform(&mut self, mut job: Box<Job>) {
         if self.is_behind_loss(&mut job) {
             return self.advance(job);
+        }
+        if self.session.is_stopped(job.call.credentials.uid)
+            && is_change(&job.call.operation)
+            && !matches!(job.kind, Kind::OpenOrphan { .. })
+        {
+            return self.conclude(job, IO_ERROR);
         }
         match &job.kind {
             &Kind::Created { open, writes, found } => {

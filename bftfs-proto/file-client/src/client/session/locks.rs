@@ -8,10 +8,11 @@
 //! of a flock. So the client remembers through which handles each owner requested locks.
 //!
 //! `acquire.rs` takes locks, `unlock.rs` releases them, and `pending.rs` covers the time between
-//! close(2) and RELEASE.
+//! close(2) and RELEASE. `forfeits.rs` stops the users of lost locks.
 
 mod acquire;
 mod exclusive;
+mod forfeits;
 mod pending;
 mod unlock;
 
@@ -24,7 +25,8 @@ use bftfs_fs::{Call, Ino, LockNudge, LockQuestion, nudged_owner};
 use crate::client::calls::{Notice, OpenId};
 use crate::faults::FileFault;
 
-use super::{Answer, Step};
+use super::order::Key;
+use super::{Answer, Session, Step};
 
 /// An owner of locks on one file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -54,6 +56,7 @@ pub(super) struct Locks {
     closes: BTreeMap<u64, Close>,
     /// How often each file had locks when the replicas closed the session.
     lost: BTreeMap<Ino, u64>,
+    pub(super) forfeits: forfeits::Forfeits,
 }
 
 /// What is known of one owner.
@@ -69,6 +72,8 @@ struct Known {
     /// Its program was told that it has a lock. Otherwise it would release none.
     was_granted: bool,
     exclusive: exclusive::Exclusive,
+    /// The process that got its last lock.
+    pid: u32,
     /// The number of unlocks without an answer.
     unlocks: usize,
     /// The unlocks that failed, to be sent again.
@@ -117,8 +122,8 @@ pub(super) enum Due {
 }
 
 impl Locks {
-    pub(super) fn are_granted(&self) -> bool {
-        self.owners.values().any(|known| known.was_granted)
+    pub(super) fn granted_files(&self) -> impl Iterator<Item = Ino> {
+        self.owners.iter().filter(|(_, known)| known.was_granted).map(|(owner, _)| owner.ino)
     }
 
     pub(super) fn losses(&self, ino: Ino) -> u64 {
@@ -183,8 +188,10 @@ impl Step<'_> {
         if known.unlocks == 0 {
             let questions = core::mem::take(&mut known.questions);
             let deferred = core::mem::take(&mut known.deferred);
+            let is_released = known.overdue.is_empty();
+            self.session.end(Key::Unlocks(owner), 0);
             // After a failed unlock, the answer would be that the lock is still in use.
-            if known.overdue.is_empty() {
+            if is_released {
                 questions.into_iter().for_each(|question| self.confirm(question));
             }
             deferred.into_iter().for_each(|ticket| self.resume_lock(ticket));
@@ -205,6 +212,7 @@ impl Step<'_> {
 
     /// A handle is closed: the locks of its open file are released in the background.
     pub(super) fn close_locks(&mut self, ino: Ino, open: OpenId) {
+        self.session.locks.forfeits.end_handle(open);
         let owners = self.session.locks.owners.range_mut(of_file(ino));
         let users = owners.filter_map(|(owner, it)| it.handles.remove(&open).then_some(*owner));
         for owner in users.collect::<Vec<_>>() {
@@ -213,24 +221,33 @@ impl Step<'_> {
         }
     }
 
-    /// The replicas closed the session and released its locks. What the locks protected may have
-    /// changed since, so reads and writes fail through all handles that these files have now:
-    /// a POSIX lock belongs to the process, whichever descriptor took it.
-    pub(super) fn lose_locks(&mut self) {
+    /// The replicas closed the session and released its locks, and those of other files than these
+    /// could not be reclaimed. What they protected may have changed since, so reads and writes fail
+    /// through all handles that such a file has now: a POSIX lock belongs to the process, whichever
+    /// descriptor took it.
+    pub(super) fn lose_locks(&mut self, kept: &BTreeSet<Ino>) {
         if self.session.breaks(FileFault::KeepLostLocks) {
             return;
         }
-        let (locks, mut files) = (&mut self.session.locks, BTreeSet::new());
-        for (owner, known) in &mut locks.owners {
+        let stops = !self.session.breaks(FileFault::WorkWithoutLock);
+        let Session { locks, files: open_files, notices, .. } = &mut *self.session;
+        let (mut files, mut owners) = (BTreeSet::new(), Vec::new());
+        for (&owner, known) in locks.owners.iter_mut().filter(|it| !kept.contains(&it.0.ino)) {
             files.extend((known.was_granted && !known.handles.is_empty()).then_some(owner.ino));
+            for open in known.handles.iter().filter(|_| stops && !known.exclusive.is_empty()) {
+                let Some(handle) = open_files.handles.get(open) else { continue };
+                let (ino, uid, pid) = (owner.ino, handle.who.uid, known.pid);
+                locks.forfeits.add(*open, owner, uid);
+                notices.push_back(Notice::UserStopped { ino, uid, pid });
+            }
             (known.may_hold, known.was_granted) = (false, false);
             known.failures += 1;
             known.overdue.clear();
             known.exclusive.clear();
+            owners.push(owner);
         }
-        self.session.notices.extend((!files.is_empty()).then_some(Notice::LocksLost(files.len())));
+        notices.extend((!files.is_empty()).then_some(Notice::LocksLost(files.len())));
         files.into_iter().for_each(|ino| *locks.lost.entry(ino).or_default() += 1);
-        let owners: Vec<_> = locks.owners.keys().copied().collect();
         owners.into_iter().for_each(|owner| self.settle_owner(owner));
     }
 }

@@ -25,6 +25,8 @@ pub(super) enum Key {
     Cancelled,
     /// The lock requests of an owner that outlive their calls. Together they have the number 0.
     Abandoned(Owner),
+    /// The unlocks of an owner that have no answer. Together they have the number 0.
+    Unlocks(Owner),
     /// The call that opens this handle.
     Opening(OpenId),
     /// Calls that create and open a file.

@@ -150,7 +150,7 @@ fn changes_that_are_under_way_when_the_session_is_lost_are_void() {
     };
     let before = [create(ROOT, "before", 0o644), lookup(ROOT, "other")];
     let before = before.map(|operation| send(&mut scene, operation));
-    scene.rig.event(0, ClientEvent::SessionLost { is_settled: false });
+    scene.rig.event(0, ClientEvent::SessionLost { session: SessionId(1), is_settled: false });
     let after = send(&mut scene, create(ROOT, "after", 0o644));
     let is_void = |request: usize| scene.rig.requests[request].is_withdrawn;
     assert_eq!([before[0], before[1], after].map(is_void), [true, false, false]);

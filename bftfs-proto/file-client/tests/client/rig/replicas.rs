@@ -2,15 +2,16 @@
 
 use std::mem;
 
-use bftfs_fs::{Ino, Operation, Outcome, check, decode_outcome};
+use bftfs_fs::{Ino, Lock, LockClass, LockKind, Operation, Outcome, check, decode_outcome};
 use bftfs_proto::caching::Caching as _;
 use bftfs_proto::client::{ClientEvent, Failure, How};
 use bftfs_proto::types::{ClientId, Object, ReplicaId, SessionId};
 use bytes::Bytes;
 
 use super::cache::Cache;
-use super::calls::as_root;
-use super::{Request, Rig};
+use super::calls::{as_root, byte};
+use super::requests::State;
+use super::{Request, Rig, kind};
 use crate::harness::ADMIN;
 
 /// All clients share one certificate.
@@ -119,20 +120,38 @@ impl Rig {
         for id in self.all_held() {
             if let Some(result) = self.requests[id].result.clone() {
                 self.end(id, result);
+            } else if self.requests[id].at == at {
+                self.states.insert(id, State::Queued);
             }
         }
         self.end_session(at, true);
+    }
+
+    /// The same, and another mount locks this file before the client is back.
+    pub(crate) fn expire_and_contest(&mut self, at: usize, ino: Ino) {
+        self.hold(kind!(ReclaimLocks));
+        self.expire_session(at);
+        for kind in [LockKind::Write, LockKind::Unlock] {
+            let (lock, class) = (Lock { kind, ..byte(0, 7) }, LockClass::Fcntl);
+            self.outside(Operation::SetLockOf { ino, lock, wait: false, class }).unwrap();
+        }
+        self.resume();
+        self.pass(1);
     }
 
     fn end_session(&mut self, at: usize, is_settled: bool) {
         self.tick();
         let new = SessionId(self.number());
         let old = mem::replace(&mut self.below(at).session, new);
-        self.host.close(old);
+        if is_settled {
+            self.host.expire(CLIENT, old)
+        } else {
+            self.host.close(old)
+        }
         self.nudges.append(&mut self.host.nudges);
         self.invalidate();
         self.below(at).cache = Cache::default();
-        self.tell(at, ClientEvent::SessionLost { is_settled });
+        self.tell(at, ClientEvent::SessionLost { session: old, is_settled });
         for id in 0..self.requests.len() {
             if self.requests[id].at == at && self.has_left(id) && !is_settled {
                 self.end(id, Err(Failure::SessionLost));

@@ -68,7 +68,7 @@ impl Claim {
             && other.start <= self.end
     }
 
-    pub(super) fn conflicts(&self, other: &Self) -> bool {
+    pub(crate) fn conflicts(&self, other: &Self) -> bool {
         let exclusive = self.sort.exclusive || other.sort.exclusive;
         self.owner != other.owner && exclusive && self.meets(other)
     }

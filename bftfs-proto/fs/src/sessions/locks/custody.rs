@@ -128,9 +128,17 @@ fn key(last: Ino) -> [u8; 9] {
     one(table::CUSTODY, last.0)
 }
 
-/// The custodies that end at this file or later: their files and sessions.
 fn from(tree: &Tree, ino: Ino) -> impl Iterator<Item = (RangeInclusive<Ino>, SessionId)> {
-    let records = || tree.range(&key(ino), &[table::CUSTODY + 1]);
+    custodies_from(tree, table::CUSTODY, ino)
+}
+
+/// The custodies in a table that end at this file or later: their files and sessions.
+pub(super) fn custodies_from(
+    tree: &Tree,
+    table: u8,
+    ino: Ino,
+) -> impl Iterator<Item = (RangeInclusive<Ino>, SessionId)> {
+    let records = || tree.range(&one(table, ino.0), &[table + 1]);
     has(tree, Feature::LockCustody).then(records).into_iter().flatten().map(|(key, record)| {
         let Custody { first, session } = layout::decode(record);
         (first..=Ino(layout::number_of(key).expect("a custody's key has a number")), session)
@@ -164,11 +172,14 @@ impl Reader<'_> {
         self.own_custody(ino).map_or(Ok(()), |_| Err(Errno::EBUSY))
     }
 
-    fn own_custody(&self, ino: Ino) -> Option<RangeInclusive<Ino>> {
+    pub(super) fn own_custody(&self, ino: Ino) -> Option<RangeInclusive<Ino>> {
         find(self.tree, ino).filter(|(_, session)| *session == self.session).map(|it| it.0)
     }
 
-    fn locks_within(&self, files: &RangeInclusive<Ino>) -> impl Iterator<Item = (Ino, FileLocks)> {
+    pub(super) fn locks_within(
+        &self,
+        files: &RangeInclusive<Ino>,
+    ) -> impl Iterator<Item = (Ino, FileLocks)> {
         let [from, below] = [*files.start(), Ino(files.end().0 + 1)].map(layout::locks_key);
         self.tree.range(&from, &below).map(|(key, _)| {
             let ino = layout::number_of(key).expect("the key of locks has a number");
@@ -195,10 +206,11 @@ impl Writer<'_> {
     /// [`Operation::TakeCustody`](crate::Operation::TakeCustody). The records stay, so that it can
     /// be repeated if its answer is lost.
     pub(crate) fn take_custody(&mut self, ino: Ino) -> Outcome {
-        let reader = self.reader();
-        let files = reader.own_custody(ino).or_else(|| reader.vacant_custody(ino));
+        let files = self.reader().own_custody(ino).or_else(|| {
+            self.reader().vacant_custody(ino).filter(|files| self.void_expired_within(files))
+        });
         let files = files.ok_or(Errno::EAGAIN)?;
-        let locks = LockTable(reader.locks_within(&files).collect());
+        let locks = LockTable(self.reader().locks_within(&files).collect());
         let (first, last) = files.into_inner();
         layout::store(self.tree, &key(last), &Custody { first, session: self.session });
         let mut answer = postcard::to_vec(&(first, last)).expect("numbers serialise");
@@ -239,10 +251,25 @@ impl Writer<'_> {
         }
     }
 
+    /// Gives this session the custody that an earlier one of its client had, if it can have one more.
+    pub(super) fn restore_custody(&mut self, files: RangeInclusive<Ino>) {
+        if self.own_custodies().len() < CUSTODIES_MAX {
+            let (first, last) = files.into_inner();
+            layout::store(self.tree, &key(last), &Custody { first, session: self.session });
+            // A restore finds the sessions with custodies among the holders.
+            let holder = self.reader().holder().unwrap_or_default();
+            layout::store(self.tree, &layout::holder_key(self.session), &holder);
+        }
+    }
+
+    pub(super) fn own_custodies(&self) -> Vec<RangeInclusive<Ino>> {
+        let own = from(self.tree, Ino(0)).filter(|(_, session)| *session == self.session);
+        own.map(|(files, _)| files).collect()
+    }
+
     /// The session ended.
     pub(crate) fn end_custodies(&mut self) {
-        let own = from(self.tree, Ino(0)).filter(|(_, session)| *session == self.session);
-        for (files, _) in own.collect::<Vec<_>>() {
+        for files in self.own_custodies() {
             self.tree.remove(&key(*files.end()));
         }
     }

@@ -413,6 +413,7 @@ impl Step<'_> {
         known.abandoned -= usize::from(caller == Caller::Gone);
         if result == DONE {
             known.exclusive.set(lock);
+            known.pid = lock.0.pid;
         }
         known.was_granted |= result == DONE;
         if known.abandoned == 0 {

@@ -3,7 +3,7 @@
 
 use alloc::vec::Vec;
 
-use bftfs_fs::{Call, Errno, Operation, Response};
+use bftfs_fs::{Call, Errno, Ino, Operation, Response};
 use bftfs_proto::client::How;
 
 use crate::client::calls::OpenId;
@@ -12,7 +12,7 @@ use crate::client::session::{
     Answer, DONE, INVALID, IO_ERROR, Pending, RETRY_NANOS, Step, Timer, own_call,
 };
 
-use super::{Asked, Close, Due, Owner};
+use super::{Asked, Close, Due, Owner, of_file};
 
 /// An operation that ends locks or a wait.
 #[derive(Debug)]
@@ -43,6 +43,7 @@ impl Step<'_> {
         };
         handle.is_new = false;
         let owner = Owner { ino: handle.ino, number };
+        self.session.locks.forfeits.end_owner(owner);
         let result = if self.close_fails(open) { IO_ERROR } else { DONE };
         let unmarked = self.other_owners(owner, open);
         let appended = self.appended_through(open).map(|ino| (open, ino));
@@ -66,6 +67,7 @@ impl Step<'_> {
         // The wait may be granted until its cancellation is executed.
         known.overlapping |= matches!(call.operation, Operation::CancelLockOf { .. });
         known.unlocks += 1;
+        self.session.order.begin(Key::Unlocks(owner), 0);
         let number = self.session.number();
         self.session.locks.unlocks.insert(number, Unlock { owner, call, ticket });
         self.resume_unlock(number);
@@ -127,6 +129,15 @@ impl Step<'_> {
             }
             self.mark_owners(ticket);
         }
+    }
+
+    /// What a question about the locks of a file has to wait for. Unlocks that have failed are
+    /// sent again for it.
+    pub(in super::super) fn unlocks_of(&mut self, ino: Ino) -> Vec<Key> {
+        let owners = self.session.locks.owners.range(of_file(ino));
+        let owners: Vec<Owner> = owners.filter(|it| it.1.is_unlocking()).map(|it| *it.0).collect();
+        owners.iter().for_each(|owner| self.retry_unlocks(*owner));
+        owners.into_iter().map(Key::Unlocks).collect()
     }
 
     pub(super) fn retry_unlocks(&mut self, owner: Owner) {

@@ -1,0 +1,193 @@
+//! Reclaims the locks of a session that has expired, before anything else is sent (decision 0069).
+//!
+//! The other requests may rely on these locks, or ask for conflicting ones. So all are withdrawn
+//! and held here. To the layers above, the outage lasts until it is known which locks are lost.
+
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::vec::Vec;
+
+use bftfs_fs::{Call, Credentials, Errno, Ino, Operation, Response, decode_outcome};
+use bftfs_proto::client::{Failure, How};
+use bftfs_proto::expired::EXPIRED_SESSIONS_MAX;
+use bftfs_proto::types::{Mono, SessionId};
+use bytes::Bytes;
+
+use crate::behind::output::FileOutput;
+
+/// The pause before a reclaim is repeated that has no final answer, in nanoseconds.
+const RETRY_NANOS: u64 = 250_000_000;
+/// Reclaims have the request numbers from here on.
+const REQUESTS: u64 = 1 << 60;
+
+/// What one operation reclaims.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Target {
+    /// The locks of this file.
+    File(Ino),
+    /// The custody that has this file.
+    Custody(Ino),
+}
+
+/// A request of the layers above that has no result.
+#[derive(Debug)]
+struct Request {
+    operation: Bytes,
+    how: How,
+    needs_answer: bool,
+}
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(super) struct Reclaim {
+    /// Those that the client below has.
+    sent: BTreeMap<u64, Request>,
+    held: BTreeMap<u64, Request>,
+    /// Those that were withdrawn to be held, until the client below has confirmed that.
+    recalled: BTreeSet<u64>,
+    /// Held requests that have ended without being sent.
+    failed: VecDeque<(u64, Failure)>,
+    /// The sessions that may have left the locks. Requests are held unless it is empty.
+    sessions: Vec<SessionId>,
+    /// All that is reclaimed, and whether the replicas have given it back.
+    targets: BTreeMap<Target, Option<bool>>,
+    /// The reclaims under way, by their numbers.
+    asked: BTreeMap<u64, Target>,
+    count: u64,
+    due: Option<Mono>,
+    outputs: VecDeque<FileOutput>,
+}
+
+impl Reclaim {
+    /// Notes an output of the layers above. Returns it unless it is held.
+    pub(super) fn pass(&mut self, now: Mono, output: FileOutput) -> Option<FileOutput> {
+        match output {
+            FileOutput::Send { request, ref operation, how, needs_answer } => {
+                let all = if self.sessions.is_empty() { &mut self.sent } else { &mut self.held };
+                all.insert(request, Request { operation: operation.clone(), how, needs_answer });
+                self.sessions.is_empty().then_some(output)
+            }
+            FileOutput::Withdraw(request) if self.held.remove(&request).is_some() => {
+                self.failed.push_back((request, Failure::Deadline));
+                self.due = Some(now);
+                None
+            }
+            FileOutput::Withdraw(request) => {
+                self.sent.remove(&request);
+                Some(output)
+            }
+            _ => Some(output),
+        }
+    }
+
+    pub(super) fn poll_output(&mut self) -> Option<FileOutput> {
+        self.outputs.pop_front()
+    }
+
+    pub(super) const fn poll_timeout(&self) -> Option<Mono> {
+        self.due
+    }
+
+    /// A session has ended. Without `targets` nothing is reclaimed, and the outcome is at hand.
+    pub(super) fn begin(&mut self, session: SessionId, targets: BTreeSet<Target>) {
+        let asked = core::mem::take(&mut self.asked).into_keys();
+        self.outputs.extend(asked.map(FileOutput::Withdraw));
+        if !targets.is_empty() {
+            self.outputs.extend(self.sent.keys().copied().map(FileOutput::Withdraw));
+            self.recalled.extend(self.sent.keys());
+            self.held.append(&mut self.sent);
+        }
+        if self.sessions.len() == EXPIRED_SESSIONS_MAX {
+            self.sessions.remove(0);
+        }
+        self.sessions.push(session);
+        self.targets = targets.into_iter().map(|target| (target, None)).collect();
+        self.ask();
+    }
+
+    /// Sends the reclaims that have no answer, and are not under way.
+    fn ask(&mut self) {
+        let under_way: BTreeSet<Target> = self.asked.values().copied().collect();
+        let open = self.targets.iter().filter(|it| it.1.is_none() && !under_way.contains(it.0));
+        for (&target, _) in open {
+            let (Target::File(ino) | Target::Custody(ino)) = target;
+            let (sessions, is_custody) = (self.sessions.clone(), target == Target::Custody(ino));
+            let operation = Operation::ReclaimLocks { ino, sessions, is_custody };
+            let operation = Call { credentials: Credentials::default(), operation }.encode();
+            let (request, how) = (REQUESTS + self.count, How::Ordered);
+            self.count += 1;
+            self.asked.insert(request, target);
+            self.outputs.push_back(FileOutput::Send {
+                request,
+                operation,
+                how,
+                needs_answer: false,
+            });
+        }
+    }
+
+    /// Takes the result of a request. Returns whether it is for the layers above.
+    pub(super) fn answered(
+        &mut self,
+        now: Mono,
+        request: u64,
+        result: &Result<Bytes, Failure>,
+    ) -> bool {
+        if request < REQUESTS {
+            if self.recalled.remove(&request) && *result == Err(Failure::Deadline) {
+                return false;
+            }
+            self.sent.remove(&request);
+            self.held.remove(&request);
+            return true;
+        }
+        let Some(target) = self.asked.remove(&request) else { return false };
+        let is_back = match result.as_ref().map(decode_outcome) {
+            // Another mount has the file in a delegation, and is asked to return it.
+            Ok(Ok(Err(Errno::EBUSY))) | Err(Failure::ResultLost) => None,
+            Err(&failure @ (Failure::Deadline | Failure::TooManySessions)) => {
+                let late = self.held.extract_if(.., |_, held| !held.needs_answer);
+                self.failed.extend(late.map(|(request, _)| (request, failure)));
+                None
+            }
+            Ok(Ok(Ok(Response::Locked { any }))) => Some(any),
+            _ => Some(false),
+        };
+        self.targets.insert(target, is_back);
+        if is_back.is_none() {
+            self.due.get_or_insert(now.after(RETRY_NANOS));
+        }
+        false
+    }
+
+    /// Repeats reclaims if that is due. Returns the held requests that have failed.
+    pub(super) fn on_timeout(&mut self, now: Mono) -> VecDeque<(u64, Failure)> {
+        if self.due.take_if(|due| *due <= now).is_some() {
+            self.ask();
+        }
+        core::mem::take(&mut self.failed)
+    }
+
+    /// What was given back and what was not, once all is known. [`Self::release`] has to follow.
+    pub(super) fn outcome(&self) -> Option<BTreeMap<Target, bool>> {
+        let all = self.targets.iter().map(|(target, is_back)| Some((*target, (*is_back)?)));
+        let is_known = !self.sessions.is_empty() && self.asked.is_empty();
+        is_known.then(|| all.collect())?
+    }
+
+    /// Sends the requests that are still held, in their order.
+    pub(super) fn release(&mut self) {
+        self.sessions.clear();
+        self.targets.clear();
+        for (&request, &Request { ref operation, how, needs_answer }) in &self.held {
+            let operation = operation.clone();
+            self.outputs.push_back(FileOutput::Send { request, operation, how, needs_answer });
+        }
+        self.sent.append(&mut self.held);
+    }
+
+    /// Has an output of the layers above follow those that are queued here.
+    pub(super) fn queue(&mut self, now: Mono, output: FileOutput) {
+        let passed = self.pass(now, output);
+        self.outputs.extend(passed);
+    }
+}
