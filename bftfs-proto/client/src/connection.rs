@@ -144,6 +144,12 @@ impl<A: AgreementClient + Send + ?Sized + 'static> Connection<A> {
         state.host.cached(now.mono, ask)
     }
 
+    /// Asks the host something at the present time. All calls wait meanwhile.
+    pub fn host<T>(&self, ask: impl FnOnce(&ClientHost<A>, Mono) -> T) -> T {
+        let (state, now) = self.lock();
+        ask(&state.host, now.mono)
+    }
+
     /// Gives the file client an input. All calls wait meanwhile.
     pub fn step(&self, input: impl FnOnce(&mut FileClient, Mono, &dyn AnswerStore)) {
         let (mut state, now) = self.lock();

@@ -551,6 +551,11 @@ impl WriteBehind {
     pub(crate) fn home_of(&self, ino: Ino) -> Option<Ino> {
         home_of(&self.held, ino)
     }
+
+    /// The directory of the delegation that has a file.
+    pub(crate) fn top_of(&self, ino: Ino) -> Option<Ino> {
+        self.held.get(&self.home_of(ino)?).map(Held::top)
+    }
 }
 
 fn home_of(held: &BTreeMap<Ino, Held>, ino: Ino) -> Option<Ino> {

@@ -5,9 +5,10 @@ mod quorum;
 use alloc::collections::VecDeque;
 use core::cell::RefCell;
 
-use bftfs_fs::{Call, Credentials, Operation};
+use bftfs_fs::internals::{encode_call, holds};
+use bftfs_fs::{Attributes, Call, Credentials, Operation, Response, decode_outcome};
 use bftfs_proto::caching::CacheView;
-use bftfs_proto::client::{Client, ClientInput, ClientOutput, How};
+use bftfs_proto::client::{Client, ClientInput, ClientOutput, How, Watch};
 use bftfs_proto::types::{Mono, Now};
 use bytes::Bytes;
 
@@ -35,6 +36,16 @@ pub trait AgreementClient {
 
     /// See [`Client::read_cache`]. `read` says whether it has found an answer.
     fn read_cache(&mut self, now: Mono, read: &mut dyn FnMut(&mut dyn CacheView) -> bool);
+
+    /// See [`Client::watch`]. By default nothing is promised.
+    fn watch(&self, _key: &Bytes) -> Option<(Bytes, Watch)> {
+        None
+    }
+
+    /// See [`Client::is_unbroken`].
+    fn is_unbroken(&self, _now: Mono, _watch: &Watch) -> bool {
+        false
+    }
 }
 
 impl AgreementClient for Client {
@@ -56,6 +67,14 @@ impl AgreementClient for Client {
 
     fn read_cache(&mut self, now: Mono, read: &mut dyn FnMut(&mut dyn CacheView) -> bool) {
         self.read_cache(now, |cache| read(cache).then_some(()));
+    }
+
+    fn watch(&self, key: &Bytes) -> Option<(Bytes, Watch)> {
+        self.watch(key)
+    }
+
+    fn is_unbroken(&self, now: Mono, watch: &Watch) -> bool {
+        self.is_unbroken(now, watch)
     }
 }
 
@@ -130,6 +149,17 @@ impl<A: AgreementClient + ?Sized> ClientHost<A> {
         ask: impl FnOnce(&FileClient, &dyn AnswerStore) -> T,
     ) -> T {
         ask(&self.files, &HostCache { client: RefCell::new(&mut self.client), now })
+    }
+
+    /// A watch that is broken before another client changes the file that `who` has just `seen`.
+    pub fn watch_file(&self, who: &Credentials, seen: &Attributes) -> Option<Watch> {
+        if let Some(top) = self.files.behind.top_of(seen.ino) {
+            return self.client.watch(&holds(top)).map(|(_, watch)| watch);
+        }
+        let getattr = encode_call(who, &Operation::Getattr { ino: seen.ino });
+        let (result, watch) = self.client.watch(&getattr)?;
+        let Ok(Ok(Response::Attributes(kept))) = decode_outcome(&result) else { return None };
+        ((kept.ctime, kept.size) == (seen.ctime, seen.size)).then_some(watch)
     }
 
     /// Whether the session is being closed. The file client's requests then get no result.

@@ -5,6 +5,7 @@
 //! comparison, and recalls need not look for the answers that they concern.
 
 mod view;
+mod watch;
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::sync::Arc;
@@ -23,6 +24,8 @@ use crate::types::{Mono, Object, Principal, ReplicaId, SessionId};
 use super::calls::Call;
 use super::session::Leaving;
 use super::{Client, ClientOutput};
+
+pub use watch::Watch;
 
 /// Leases are extended when this fraction of their time has passed.
 const RENEWAL_PART: u64 = 4;
@@ -48,6 +51,14 @@ pub(super) fn numbers(tag: Tag, promise: &Promise) -> Numbers {
     if none { (0, 0) } else { (promise.lease, promise.number) }
 }
 
+/// The numbers of the last recalls of one object.
+#[derive(Clone, Copy, Debug, Default)]
+struct Recalled {
+    any: u64,
+    /// Without those that came with the replies to this session's own changes.
+    foreign: u64,
+}
+
 /// The promises of one replica.
 #[derive(Debug, Default)]
 struct Sponsor {
@@ -60,7 +71,7 @@ struct Sponsor {
     /// Until when it is not asked for a new lease again: each question ends the lease before.
     asking_until: Mono,
     /// The last recall of each object.
-    recalls: BTreeMap<Object, u64>,
+    recalls: BTreeMap<Object, Recalled>,
     /// The last recall that may concern any object.
     recalled_all: u64,
 }
@@ -71,19 +82,22 @@ impl Sponsor {
         now < self.until
             && lease == self.lease
             && number >= self.recalled_all
-            && objects.iter().all(|object| self.recalls.get(object).is_none_or(|n| *n <= number))
+            && objects.iter().all(|it| self.recalls.get(it).is_none_or(|last| last.any <= number))
     }
 
-    fn recall(&mut self, number: u64, objects: &[Object], cache_bytes: usize) {
+    fn recall(&mut self, number: u64, objects: &[Object], is_foreign: bool, cache_bytes: usize) {
         if objects.is_empty() {
             self.recalled_all = self.recalled_all.max(number);
         }
         for object in objects {
             let last = self.recalls.entry(*object).or_default();
-            *last = (*last).max(number);
+            last.any = last.any.max(number);
+            if is_foreign {
+                last.foreign = last.foreign.max(number);
+            }
         }
         if self.recalls.len() > RECALLS.max(cache_bytes / RECALL_BYTES) {
-            let last = self.recalls.values().copied().max().unwrap_or(0);
+            let last = self.recalls.values().map(|last| last.any).max().unwrap_or(0);
             self.recalled_all = self.recalled_all.max(last);
             self.recalls.clear();
         }
@@ -199,6 +213,8 @@ pub(super) struct Cache {
     /// The last reads that were answered, with the digest of the answer and its keys.
     answered: VecDeque<(Tag, Digest, Vec<Bytes>)>,
     renew_at: Mono,
+    /// Grows whenever numbers of leases may be given again.
+    era: u64,
     stats: CacheStats,
 }
 
@@ -215,12 +231,14 @@ impl Cache {
         self.answered.clear();
         self.changing.clear();
         self.sponsors.clear();
+        self.era += 1;
         self.renew_at = now;
     }
 
     /// Forgets the promises of a replica whose place another machine has now.
     pub(super) fn forget(&mut self, replica: ReplicaId) {
         self.sponsors.remove(&replica);
+        self.era += 1;
         // They may name a lease that the next machine will grant.
         for entry in self.answers.known.values_mut() {
             entry.promises.retain(|(by, _)| *by != replica);
@@ -240,6 +258,7 @@ impl Client {
             changing: BTreeMap::new(),
             answered: VecDeque::new(),
             renew_at: self.now,
+            era: 0,
             stats: CacheStats::default(),
         });
         self
@@ -282,7 +301,7 @@ impl Client {
             let sponsor = cache.sponsors.entry(from).or_default();
             if new.lease != 0 {
                 if !new.changed.is_empty() && !keeps_changed {
-                    sponsor.recall(new.number, &new.changed, cache.bytes_max);
+                    sponsor.recall(new.number, &new.changed, false, cache.bytes_max);
                 }
             } else if sponsor.lease != 0 {
                 sponsor.end(now);
@@ -315,7 +334,7 @@ impl Client {
         }
         if let Some(cache) = &mut self.cache {
             cache.stats.recalls += 1;
-            cache.sponsors.entry(from).or_default().recall(number, what, cache.bytes_max);
+            cache.sponsors.entry(from).or_default().recall(number, what, true, cache.bytes_max);
         }
         self.send_to_replica(from, Message::Dropped(of, number));
     }

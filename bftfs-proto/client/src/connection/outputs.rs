@@ -119,6 +119,10 @@ impl Work {
                     "the replicas closed this client's session and released its locks: {files} \
                      open files had some and give EIO until they are closed"
                 ),
+                Notice::UserStopped { ino, uid, pid } => warn!(
+                    "process {pid} has lost its exclusive lock on inode {ino}, so all changes by \
+                     user {uid} give EIO. End that process, and any that has inherited the file"
+                ),
                 Notice::Retrying { task, cause } => warn!("cannot {task}: {cause}; trying again"),
             }
         }
