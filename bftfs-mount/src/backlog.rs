@@ -1,11 +1,9 @@
 //! What a mount has acknowledged and the replicas do not have: the wait for it, and its loss.
 
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use bftfs_fs::{Ino, RETURN_NANOS_MAX, WANTED_NANOS_MAX};
-use tracing::error;
 
 use crate::fuse::Extent;
 use crate::rescue::{RescueStatus, Rescuer};
@@ -27,15 +25,13 @@ pub(crate) struct Backlog {
     pub(crate) rescuer: Rescuer,
     /// How long a wait lasts without a quorum.
     pub(crate) patience: Duration,
-    /// The extents of mapped files that could not be written at the end. Each is one change.
-    lost_extents: AtomicU64,
 }
 
 impl Backlog {
     /// The backlog of a mount whose requests have this `timeout`.
     pub(crate) fn new(connection: Connection, rescuer: Rescuer, timeout: Option<Duration>) -> Self {
         let patience = timeout.unwrap_or(PATIENCE);
-        Self { connection, rescuer, patience, lost_extents: AtomicU64::new(0) }
+        Self { connection, rescuer, patience }
     }
 
     /// Begins a wait for the replicas. The result tells whether it is still worth going on.
@@ -50,12 +46,7 @@ impl Backlog {
 
     /// Counts these pages as lost, and has them saved.
     pub(crate) fn lose_pages(&self, extents: Vec<Extent>) {
-        let count = extents.len() as u64;
-        if count > 0 {
-            error!("lost {count} changes in mapped files: the replicas did not confirm them");
-            self.rescuer.save_pages(extents);
-            self.lost_extents.fetch_add(count, Ordering::Relaxed);
-        }
+        self.rescuer.save_pages(extents);
     }
 
     /// Waits until each change so far is at the replicas or lost. Every [`TICK`], `goes_on` is told
@@ -96,7 +87,7 @@ impl Backlog {
 
     /// What was lost since the mount began, and where it is. `None` if nothing was.
     pub(crate) fn loss(&self) -> Option<String> {
-        let lost = self.connection.status().lost + self.lost_extents.load(Ordering::Relaxed);
+        let lost = self.connection.status().lost + self.rescuer.lost_pages();
         let RescueStatus { directories, unsaved } = self.rescuer.status();
         let mut text = format!("lost {lost} changes");
         let (older, named) = directories.split_at(directories.len().saturating_sub(NAMED_MAX));

@@ -147,7 +147,7 @@ impl Volume {
             attribute_cache: AttributeCache::new(lifetime, bytes_max, Instant::now()),
             known: Known::default(),
             lookups: Lookups::default(),
-            mapped: Mapped::default(),
+            mapped: Mapped::new(cache_bytes),
             refused_index: AtomicU64::new(0),
             failures: OnceLock::new(),
         };

@@ -22,6 +22,7 @@ mod refresh;
 mod replies;
 mod revalidation;
 mod submounts;
+mod unlocks;
 mod writes;
 
 use std::fmt;
@@ -41,6 +42,8 @@ pub(crate) use page_cache::NEEDS_PAGE_CACHE;
 use indexes::Indexes;
 use interrupts::Interrupts;
 use page_cache::PageCache;
+use refresh::Refresher;
+use unlocks::Unlocks;
 
 /// Inode numbers are never reused.
 const GENERATION: Generation = Generation(0);
@@ -49,7 +52,7 @@ const WRITE_BYTES_MAX: u32 = 1 << 20;
 /// The most read-ahead and asynchronous direct requests that the kernel sends at a time.
 const BACKGROUND_MAX: u16 = 64;
 /// Requested if the kernel has them, beside those of fuser such as `FUSE_ASYNC_DIO`.
-const CAPABILITIES: [InitFlags; 8] = [
+const CAPABILITIES: [InitFlags; 9] = [
     // open(O_TRUNC) is one request.
     InitFlags::FUSE_ATOMIC_O_TRUNC,
     // Lookups and listings in one directory run in parallel.
@@ -65,6 +68,8 @@ const CAPABILITIES: [InitFlags; 8] = [
     // Locks hold across mounts.
     InitFlags::FUSE_POSIX_LOCKS,
     InitFlags::FUSE_FLOCK_LOCKS,
+    // sync(2) and syncfs(2) wait for unsent changes. Only a mount of the superuser is offered it.
+    InitFlags::FUSE_HAS_SYNCFS,
 ];
 
 /// A mounted volume.
@@ -72,6 +77,8 @@ pub struct Fuse {
     volume: Volume,
     stats: Arc<Stats>,
     kernel: Kernel,
+    refresher: Arc<Refresher>,
+    unlocks: Unlocks,
     interrupts: Interrupts,
     page_cache: PageCache,
     indexes: Indexes,
@@ -93,11 +100,13 @@ impl Fuse {
         stats: Arc<Stats>,
         ended: impl FnOnce() + Send + Sync + 'static,
     ) -> Self {
-        let (kernel, interrupts, page_cache, indexes) = Default::default();
+        let (kernel, (interrupts, page_cache, indexes)) = (Kernel::default(), Default::default());
         Self {
+            refresher: Refresher::start(volume.clone(), kernel.clone()),
             volume,
             stats,
             kernel,
+            unlocks: Unlocks::default(),
             interrupts,
             page_cache,
             indexes,

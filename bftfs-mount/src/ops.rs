@@ -113,7 +113,7 @@ impl Operated for OperatedMount {
         let (client, readiness) = asked.await.or(Err(CommandError::Stopping))?;
         let (sent, received) = (client.messages.total_sent(), client.messages.total_received());
         let cpu = clock_gettime(ClockId::ProcessCPUTime);
-        let done = client.operations;
+        let (done, behind) = (client.operations, self.connection.status());
         Ok(MountReport {
             pid: std::process::id(),
             version: env!("CARGO_PKG_VERSION"),
@@ -143,7 +143,7 @@ impl Operated for OperatedMount {
             },
             senders: self.client.senders().into_iter().map(|(id, n)| (id.0, n)).collect(),
             cache: client.cache,
-            behind: self.connection.status(),
+            behind: BehindStatus { lost: behind.lost + self.rescuer.lost_pages(), ..behind },
             rescue: self.rescuer.status(),
             fuse: self.stats.report(),
             messages_sent: sent.messages,

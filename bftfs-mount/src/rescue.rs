@@ -8,7 +8,7 @@
 //! | `files/` | the files that they changed, under their paths in that directory |
 //! | `inodes/` | those without a path that can be used here, and parts of others, by number |
 //!
-//! Pages of mapped files that could not be written at the end get one too, without `files/`.
+//! Pages of mapped files that could not be written get one too, without `files/`.
 
 mod attempt;
 mod durable;
@@ -40,6 +40,8 @@ use spares::Spares;
 
 /// After this time, what could not be saved is tried again.
 const RETRY_PAUSE: Duration = Duration::from_secs(60);
+/// Pages that are lost within this time share a directory: the kernel writes them back in pieces.
+const PAGES_PAUSE: Duration = Duration::from_millis(200);
 /// The mode of all directories.
 const PRIVATE: u32 = 0o700;
 
@@ -71,8 +73,17 @@ impl Loss {
 #[derive(Debug)]
 enum Job {
     Save(Loss),
+    SavePages(Arc<Mutex<LostPages>>),
     Retry(Sender<()>),
     KeepSpares(Vec<Rescue>, Sender<()>),
+}
+
+/// The extents of mapped files that were lost. Each counts as one change.
+#[derive(Debug, Default)]
+struct LostPages {
+    count: u64,
+    /// Those that the thread has yet to take.
+    new: Vec<Extent>,
 }
 
 /// The way to the thread. Clones share it.
@@ -80,6 +91,7 @@ enum Job {
 pub(crate) struct Rescuer {
     jobs: Sender<Job>,
     status: Arc<Mutex<RescueStatus>>,
+    pages: Arc<Mutex<LostPages>>,
 }
 
 impl Rescuer {
@@ -91,23 +103,33 @@ impl Rescuer {
         thread::Builder::new()
             .name("rescue".into())
             .spawn(move || work(&places, &queue, &shared))?;
-        Ok(Self { jobs, status })
+        Ok(Self { jobs, status, pages: Arc::default() })
     }
 
     /// Has this saved, and returns at once.
     pub(crate) fn save(&self, rescue: Box<Rescue>) {
-        self.add(Loss::Directory(rescue));
+        self.add(Job::Save(Loss::Directory(rescue)));
     }
 
     /// Has pages of mapped files saved, and returns at once.
     pub(crate) fn save_pages(&self, extents: Vec<Extent>) {
-        self.add(Loss::Pages(extents.into()));
+        let mut pages = self.pages.lock();
+        if pages.new.is_empty() && !extents.is_empty() {
+            self.add(Job::SavePages(Arc::clone(&self.pages)));
+        }
+        pages.count += extents.len() as u64;
+        pages.new.extend(extents);
     }
 
-    fn add(&self, loss: Loss) {
+    /// How many extents [`Self::save_pages`] has had.
+    pub(crate) fn lost_pages(&self) -> u64 {
+        self.pages.lock().count
+    }
+
+    fn add(&self, job: Job) {
         self.status.lock().unsaved += 1;
         // If the thread is gone, it counts as unsaved.
-        let _sent = self.jobs.send(Job::Save(loss));
+        let _sent = self.jobs.send(job);
     }
 
     /// Has everything tried again that is not saved. The receiver hears when that is over.
@@ -155,6 +177,16 @@ fn work(places: &RescuePlaces, jobs: &Receiver<Job>, status: &Mutex<RescueStatus
         }
         false
     };
+    let save = |loss: Loss, kept: &mut Vec<Loss>| {
+        if !is_saved(&loss, true) {
+            error!(
+                "the lost changes of {} are only in the memory of this process: make room in one \
+                 of those places. They are tried again every minute",
+                loss.name()
+            );
+            kept.push(loss);
+        }
+    };
     let (mut kept, mut spares) = (Vec::<Loss>::new(), Spares::default());
     loop {
         match jobs.recv_timeout(RETRY_PAUSE) {
@@ -163,14 +195,16 @@ fn work(places: &RescuePlaces, jobs: &Receiver<Job>, status: &Mutex<RescueStatus
                     && let Some(directory) = spares.take(rescue)
                 {
                     note(&loss, &directory);
-                } else if !is_saved(&loss, true) {
-                    error!(
-                        "the lost changes of {} are only in the memory of this process: make room \
-                         in one of those places. They are tried again every minute",
-                        loss.name()
-                    );
-                    kept.push(loss);
+                } else {
+                    save(loss, &mut kept);
                 }
+            }
+            Ok(Job::SavePages(pages)) => {
+                thread::sleep(PAGES_PAUSE);
+                let extents = std::mem::take(&mut pages.lock().new);
+                let count = extents.len();
+                error!("lost {count} changes in mapped files: the replicas did not confirm them");
+                save(Loss::Pages(extents.into()), &mut kept);
             }
             Ok(Job::KeepSpares(unconfirmed, done)) => {
                 // An outdated copy is better than none.

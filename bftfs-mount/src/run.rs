@@ -270,6 +270,7 @@ impl Mount {
         let fuse = Fuse::new(self.volume.clone(), stats, watch.ended());
         let kernel = fuse.kernel();
         kernel.last_pages.heed(Arc::clone(&watch.signalled));
+        kernel.last_pages.save_with(Arc::clone(&self.backlog));
         let hint = if labels.words().next().is_some() {
             "a label needs root, and SELinux with a policy that has it"
         } else if rustix::process::geteuid().is_root() {

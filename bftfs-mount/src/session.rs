@@ -7,10 +7,12 @@
 //! | `watch`, `interrupt` | cancel the calls of processes with a signal |
 //! | `drain` | waits for the closes that the kernel has queued |
 //! | `mapped`, `pages` | remember the kernel's pages of mapped files |
+//! | `refresh`, `reads` | know when these pages have to be dropped, and when they may be |
 
 pub(crate) mod completion;
 pub(crate) mod mapped;
 pub(crate) mod pages;
+pub(crate) mod reads;
 pub(crate) mod refresh;
 pub(crate) mod timer;
 pub(crate) mod wire;
@@ -38,6 +40,7 @@ pub use gate::BYTES_MAX;
 pub use interrupt::Interrupt;
 pub use mode::Mode;
 
+use crate::backlog::NO_FILE;
 use drain::Drain;
 use gate::Gate;
 use timer::Timer;
@@ -51,6 +54,7 @@ pub type Error = rustix::io::Errno;
 pub struct Session {
     pub(crate) connection: Connection,
     policy: ReadPolicy,
+    pub(crate) timer: Arc<Timer>,
     gate: Arc<Gate>,
     watch: Arc<ThreadWatch>,
     pub(crate) drain: Arc<Drain>,
@@ -106,7 +110,7 @@ impl Session {
                 drain.keep_while_busy(guard);
             }
         });
-        Self { connection, policy, gate: Arc::default(), watch, drain, renews: false.into() }
+        Self { connection, policy, timer, gate: Arc::default(), watch, drain, renews: false.into() }
     }
 
     /// Ends `call` with EINTR soon after `thread`, which waits for it, was killed.
@@ -171,9 +175,19 @@ impl Session {
         self.connection.start((asked, self.policy), move |result| next(wire::answer(result)))
     }
 
+    /// Finishes `call` once the replicas have all that was acknowledged (syncfs(2)). Earlier losses
+    /// stay to be told through their files, because sync(2) discards errors.
+    pub(crate) fn sync_all(&self, call: Completion<()>) {
+        let caller = call.watched();
+        let ticket = self.connection.flush(NO_FILE, move |it| call.finish(wire::answer(it)));
+        if caller.upgrade().is_some_and(|caller| !caller.sent(ticket)) {
+            self.connection.withdraw(ticket);
+        }
+    }
+
     /// Starts a wait for a lock, which a signal ends. An unmount does not wait for it.
     pub(crate) fn wait_for_lock(&self, asked: FileCall, signal: &Interrupt, call: Completion<()>) {
-        call.make_interruptible();
+        call.set_interruptible(true);
         let ticket = self.start_anyway(asked, move |answer| {
             call.finish(if answer == Err(Error::AGAIN) { Err(Error::INTR) } else { answer });
         });

@@ -38,7 +38,7 @@ const FSYNC_PAUSE: Duration = Duration::from_millis(10);
 /// Waits until the replicas have all changes that bftfs mounts have acknowledged.
 #[derive(Parser, Debug)]
 #[command(name = NAME, version)]
-#[command(after_help = "sync(1) without a file does not reach FUSE mounts.\n\
+#[command(after_help = "On most kernels, sync(1) without a file does not reach FUSE mounts.\n\
     Exit status: 0 the replicas have everything, 1 wrong usage, 2 system error, 74 a mount has \
     lost changes since it began, 75 a mount or its replicas did not answer in time.")]
 pub struct SyncCli {

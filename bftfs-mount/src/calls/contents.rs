@@ -48,11 +48,14 @@ impl Volume {
         let read = FileCall::Read { open: file.open, offset, length, touch };
         let volume = how.is_for_pages.then(|| self.clone());
         volume.iter().for_each(|volume| volume.mapped().fills_pages(ino));
+        let is_at_risk = !how.is_for_pages && self.mapped().has_pages();
+        let under_way = is_at_risk.then(|| self.mapped().reads.begin());
         self.session().start(read, call, move |call, answer: Result<Bytes, Error>| {
             if let (Some(volume), Ok(data)) = (volume, &answer) {
-                volume.mapped().hold_pages(ino, offset, length as usize, data);
+                volume.mapped().hold_pages(ino, (offset, length as usize), data, true);
             }
             call.finish(answer);
+            drop(under_way);
         });
     }
 
@@ -97,7 +100,8 @@ impl Volume {
         self.change(&file, parts, synced || file.how.synced, call);
     }
 
-    fn write_mapping<T: From<u32> + 'static>(
+    /// The answer has attributes only if all the bytes were written.
+    fn write_mapping<T: Answer + From<u32>>(
         &self,
         file: &Handle,
         offset: u64,
@@ -117,12 +121,22 @@ impl Volume {
         let changes = pages::changes(&runs, data, write_bytes_max(&file.who));
         let parts: Vec<_> = changes.into_iter().map(part).collect();
         // At once, because a call that the kernel makes meanwhile may change the pages again.
-        files.hold_pages(ino, offset, length, data);
+        files.hold_pages(ino, (offset, length), data, false);
         files.with_pages(ino, |pages| pages.writes_back(offset, &runs));
         let volume = self.clone();
         let change = FileCall::Change { open: file.open, parts, synced: false };
         self.session().start(change, call, move |call, answer: Result<Response, Error>| {
-            if !matches!(answer, Ok(Response::Written { .. })) {
+            let count = u32::try_from(length).expect("a request of the kernel");
+            let changed: usize = runs.iter().map(|(start, end)| end - start).sum();
+            let answer = answer.and_then(|response| match response {
+                Response::Written { count: stored, attributes } if stored as usize == changed => {
+                    Ok(T::of(Response::Written { count, attributes }))
+                }
+                // A later part has failed.
+                Response::Written { .. } => Err(Error::IO),
+                _ => Ok(None),
+            });
+            if !matches!(answer, Ok(Some(_))) {
                 volume.mapped().with_pages(ino, |pages| pages.failed(offset, &runs));
                 // Only msync, fsync and close report this error to the program.
                 let error = answer.as_ref().err().unwrap_or(&Error::IO);
@@ -131,8 +145,7 @@ impl Volume {
                      {error}"
                 );
             }
-            let count = u32::try_from(length).expect("a request of the kernel");
-            call.finish(answer.map(|_| count.into()));
+            call.finish(answer.map(|written| written.unwrap_or_else(|| count.into())));
         });
     }
 
@@ -160,7 +173,7 @@ impl Volume {
         files.with_pages(file.ino, |pages| pages.overwrite(offset, data));
         // The kernel keeps those that were written whole, without reading them.
         if let Some((at, whole)) = pages::whole(offset, data) {
-            files.hold_pages(file.ino, at, whole.len(), whole);
+            files.hold_pages(file.ino, (at, whole.len()), whole, true);
         }
         true
     }

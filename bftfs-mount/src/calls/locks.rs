@@ -1,10 +1,10 @@
 //! Calls about locks. Those that release some go on when their process is killed.
 
 use bftfs_file_client::FileCall;
-use bftfs_fs::{Attributes, Credentials, Ino, Lock, LockClass, LockKind, Operation, access};
+use bftfs_fs::{Lock, LockClass, LockKind, Operation, access};
 
 use super::Volume;
-use crate::session::{Completion, Error, Interrupt};
+use crate::session::{Completion, Interrupt};
 
 impl Volume {
     /// Takes, changes or releases a lock of an open file. With `wait`, the call waits until no
@@ -29,26 +29,11 @@ impl Volume {
         }
     }
 
-    /// Who opened a file.
-    pub(crate) fn opener(&self, handle: u64) -> Option<Credentials> {
-        self.inner.handles.get(handle).ok().map(|file| file.who.clone())
-    }
-
     /// Whether writes through a handle may be queued by `-o async_write`.
     pub(crate) fn queues_writes(&self, handle: u64) -> bool {
         let writes =
             self.inner.handles.get(handle).is_ok_and(|it| it.how.mask & access::WRITE != 0);
         writes && self.connection().files(|files| files.has_async_write())
-    }
-
-    /// Gets the attributes of a file that is locked, for the mount itself.
-    pub(crate) fn stat_anyway(
-        &self,
-        who: Credentials,
-        ino: Ino,
-        next: impl FnOnce(Result<Attributes, Error>) + Send + 'static,
-    ) {
-        self.session().start_anyway(FileCall::Stat { who, ino }, next);
     }
 
     /// Returns the first lock of fcntl(2) that conflicts with this one.
@@ -68,8 +53,6 @@ impl Volume {
     /// of the file were lost that no sync through it has reported.
     pub fn flush(&self, _ino: u64, handle: u64, owner: u64, call: Completion<()>) {
         let Ok(file) = self.inner.handles.get(handle) else { return call.finish(Ok(())) };
-        self.session().drain.note_thread();
-        call.delay_exit();
         let flush = FileCall::Flush { open: file.open, owner };
         self.session().start_anyway(flush, |answer| call.finish(answer));
     }

@@ -23,6 +23,8 @@ pub struct OpenHow {
     pub keeps_atime: bool,
     /// Whether reads and writes go through the kernel's page cache.
     pub uses_pages: bool,
+    /// Whether the kernel keeps the pages that it has of the file. A read into one may be under way.
+    pub keeps_pages: bool,
 }
 
 impl Volume {
@@ -58,7 +60,8 @@ impl Volume {
         let (open, writes) = (self.connection().new_handle(), how.mask & access::WRITE != 0);
         let (volume, asked) = (self.clone(), Call { credentials: who.clone(), operation });
         let opened = move |found: Attributes| {
-            volume.mapped().opened(found.ino, found.size, writes, how.truncate);
+            let watch = volume.connection().host(|host, _| host.watch_file(&who, &found));
+            volume.mapped().opened((&found, watch), &who, (how.mask, how.truncate));
             (found, volume.inner.handles.insert(Handle::new(open, found.ino, who, how)))
         };
         self.session().start(FileCall::Open { open, call: asked, writes }, call, |call, answer| {
@@ -132,7 +135,7 @@ impl Volume {
     /// Closes a file. The replicas are told in the background, if they have to be.
     pub fn release(&self, handle: u64) {
         if let Some(file) = self.inner.handles.remove(handle) {
-            self.mapped().closed(file.ino, || self.attribute_cache().closed(file.ino));
+            self.mapped().closed(file.ino, handle, || self.attribute_cache().closed(file.ino));
             let is_sought = self.inner.lookups.is_sought(file.ino);
             self.connection()
                 .step(|files, now, cache| files.close(now, file.open, is_sought, cache));

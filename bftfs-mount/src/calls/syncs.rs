@@ -18,6 +18,11 @@ impl Volume {
         }
     }
 
+    /// Finishes `call` once the replicas have all that the mount has acknowledged.
+    pub fn syncfs(&self, call: Completion<()>) {
+        self.session().sync_all(call);
+    }
+
     /// Changes an open file, and finishes `call` with the answer.
     pub(super) fn change<T: Answer>(
         &self,

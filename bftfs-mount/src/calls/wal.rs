@@ -34,8 +34,13 @@ impl Volume {
             Err(error) => return call.finish(Err(error)),
         };
         let (volume, ino, class) = (self.clone(), file.ino, LockClass::Fcntl);
+        let writes = file.how.mask & access::WRITE != 0;
         let next = move |call: Completion<()>, claimed: Result<(), Error>| {
             if claimed.is_ok() {
+                if let Some(index) = volume.mapped().refresh(ino).filter(|_| writes) {
+                    let claims = &mut index.lock().claims;
+                    claims.extend((!claims.contains(&handle)).then_some(handle));
+                }
                 return volume.set_lock(handle, (lock, class), None, call);
             }
             // SQLite tries a hundred times.
@@ -49,7 +54,7 @@ impl Volume {
             }
             call.finish(claimed);
         };
-        if file.how.mask & access::WRITE != 0 {
+        if writes {
             let claim = FileCall::Lock { open: file.open, lock: CLAIM, class, wait: false };
             return self.session().start(claim, call, next);
         }

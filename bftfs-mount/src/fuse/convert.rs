@@ -148,6 +148,7 @@ pub(super) fn open_how(open: OpenFlags) -> OpenHow {
         synced: is_synced(open),
         keeps_atime: keeps_atime(open),
         uses_pages: false,
+        keeps_pages: false,
     }
 }
 

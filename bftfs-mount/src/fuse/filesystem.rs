@@ -20,7 +20,7 @@ use super::indexes::is_index;
 use super::page_cache::PageCache;
 use super::replies::{self, number, place, process};
 use super::{Fuse, configure, convert};
-use crate::calls::{Listing, Node};
+use crate::calls::{Listing, Node, OpenHow};
 use crate::ids::is_acl;
 use crate::session::Error;
 use crate::stats::Kind;
@@ -60,7 +60,7 @@ impl Filesystem for Fuse {
                 reply.error(kernel.keep_mounts(volume.known(), &place, errno));
             }
         };
-        let call = self.call(request, Kind::Lookup, answer);
+        let call = self.sparing_reads(self.call(request, Kind::Lookup, answer));
         let call = self.keeping_mounts(process(request), sought, asked, call);
         self.volume.resolve(process(request), number(parent), name.as_bytes(), call);
     }
@@ -77,7 +77,8 @@ impl Filesystem for Fuse {
 
     fn getattr(&self, request: &Request, ino: INodeNo, of: Option<FileHandle>, reply: ReplyAttr) {
         let request = &Asked::of(request, ino, of);
-        let call = |asked| self.attr(request, Kind::Getattr, asked, reply);
+        self.note_stat(ino);
+        let call = |asked| self.sparing_reads(self.attr(request, Kind::Getattr, asked, reply));
         // A read from the page cache asks for nothing else.
         if of.is_some_and(|handle| self.volume.has_unusable_pages(handle.0)) {
             return call(Instant::now()).finish(Err(Error::IO));
@@ -94,7 +95,9 @@ impl Filesystem for Fuse {
         reply: ReplyStatx,
     ) {
         let request = &Asked::of(request, ino, None);
-        self.stat(process(request), ino, |asked| self.statx_of(request, asked, reply));
+        self.note_stat(ino);
+        let call = |asked| self.sparing_reads(self.statx_of(request, asked, reply));
+        self.stat(process(request), ino, call);
     }
 
     fn setattr(
@@ -125,7 +128,12 @@ impl Filesystem for Fuse {
         // Pages that a mapping changed before must be written first, or they would undo this. The
         // kernel writes nothing back while it truncates a file.
         if size.is_none() && self.volume.is_mapped(ino.0) {
-            self.kernel.write_back(ino, move || set(call));
+            let reads = self.volume.mapped().reads.clone();
+            self.kernel.aside(move |kernel| {
+                reads.wait();
+                kernel.drop_now(ino, (0, 0));
+                set(call);
+            });
         } else if is_by_name {
             self.set_by_name(who, ino, call, set);
         } else {
@@ -236,7 +244,8 @@ impl Filesystem for Fuse {
     fn open(&self, request: &Request, ino: INodeNo, flags: OpenFlags, _: bool, reply: ReplyOpen) {
         let request = &Asked::of(request, ino, None);
         let how = self.page_cache.open(self.indexes.contains(Ino(ino.0)), flags);
-        self.open_file(request, ino, how, reply);
+        let keeps_pages = !how.truncate && self.volume.is_mapped(ino.0);
+        self.open_file(request, ino, OpenHow { keeps_pages, ..how }, reply);
     }
 
     fn create(
@@ -292,6 +301,9 @@ impl Filesystem for Fuse {
     ) {
         let request = &Asked::of(request, ino, Some(handle));
         // A read for the page cache has no lock owner.
+        if owner.is_none() {
+            self.make_room();
+        }
         self.read_file(request, (ino, handle), (offset, size), (flags, owner.is_none()), reply);
     }
 
@@ -323,7 +335,11 @@ impl Filesystem for Fuse {
         // At the end, locks cover the last pages until the session is closed.
         let call = self.closing(ino, handle, self.empty(request, Kind::Flush, reply));
         if !self.kernel.last_pages.is_ending() {
-            self.volume.flush(ino.0, handle.0, owner.0, call);
+            self.volume.session().drain.note_thread();
+            call.delay_exit();
+            let volume = self.volume.clone();
+            let flush = move || volume.flush(ino.0, handle.0, owner.0, call);
+            self.before_flush(ino, owner.0, flush);
         }
     }
 
@@ -343,7 +359,8 @@ impl Filesystem for Fuse {
             Ok(found) => convert::conflict(reply, found),
             Err(errno) => reply.error(errno),
         });
-        self.volume.get_lock(handle.0, convert::lock(owner, (start, end), kind, 0), call);
+        let (volume, lock) = (self.volume.clone(), convert::lock(owner, (start, end), kind, 0));
+        self.unlocks.after_closes(move || volume.get_lock(handle.0, lock, call));
     }
 
     fn setlk(
@@ -391,10 +408,7 @@ impl Filesystem for Fuse {
         reply: ReplyEmpty,
     ) {
         let request = &Asked::of(request, ino, Some(handle));
-        // The last pages are written through it.
-        if !self.kernel.last_pages.is_ending() {
-            self.volume.release(handle.0);
-        }
+        self.release_file(ino, handle);
         self.empty(request, Kind::Release, reply).finish(Ok(()));
     }
 
@@ -471,6 +485,11 @@ impl Filesystem for Fuse {
     ) {
         let request = &Asked::of(request, ino, Some(handle));
         self.volume.fsync(handle.0, self.empty(request, Kind::Fsyncdir, reply));
+    }
+
+    fn syncfs(&self, request: &Request, ino: INodeNo, reply: ReplyEmpty) {
+        let request = &Asked::of(request, ino, None);
+        self.volume.syncfs(self.empty(request, Kind::Fsyncdir, reply));
     }
 
     fn statfs(&self, request: &Request, ino: INodeNo, reply: ReplyStatfs) {

@@ -1,5 +1,6 @@
 //! Requests in the other direction: from the mount to the kernel.
 
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock, mpsc};
 use std::thread;
@@ -34,9 +35,17 @@ impl Kernel {
         let _first = self.mount.set((point.to_owned(), notifier));
     }
 
-    /// Has the kernel write back and drop its pages of a file, then calls `next`. The notification
-    /// blocks until the pages are written, and the calling thread has to serve those writes, so it
-    /// runs on a thread of its own.
+    /// Does `work` on a thread of its own. A notification blocks while pages are read or written,
+    /// and the calling thread may have to serve those requests.
+    pub(super) fn aside(&self, work: impl FnOnce(&Self) + Send + 'static) {
+        let kernel = self.clone();
+        let thread = thread::Builder::new().name("write-back".to_owned());
+        if let Err(error) = thread.spawn(move || work(&kernel)) {
+            warn!("cannot start a thread to write back or drop the kernel's pages: {error}");
+        }
+    }
+
+    /// Has the kernel write back and drop its pages of a file, then calls `next`.
     pub(crate) fn write_back(&self, ino: INodeNo, next: impl FnOnce() + Send + 'static) {
         self.drop_pages(ino, (0, 0), next);
     }
@@ -45,24 +54,37 @@ impl Kernel {
     pub(super) fn drop_pages(
         &self,
         ino: INodeNo,
-        (offset, length): (i64, i64),
+        bytes: (i64, i64),
         next: impl FnOnce() + Send + 'static,
     ) {
-        let kernel = self.clone();
-        let written = thread::Builder::new().name("write-back".to_owned()).spawn(move || {
-            if let Some(sentinel) = kernel.sentinel.get() {
-                sentinel.post();
-            }
-            if let Some((_, notifier)) = kernel.mount.get()
-                && let Err(error) = notifier.inval_inode(ino, offset, length)
-            {
-                warn!("inode {ino:?}: cannot write back pages that a mapping changed: {error}");
-            }
+        self.aside(move |kernel| {
+            kernel.drop_now(ino, bytes);
             next();
         });
-        if let Err(error) = written {
-            warn!("cannot start a thread to write back pages that a mapping changed: {error}");
+    }
+
+    /// The same on the calling thread, which must be [aside](Self::aside). False if it fails.
+    pub(super) fn drop_now(&self, ino: INodeNo, (offset, length): (i64, i64)) -> bool {
+        self.notify(ino, "write back and drop its pages", |it| it.inval_inode(ino, offset, length))
+    }
+
+    /// Puts a byte into the kernel's pages, in the same way. The file's size grows to include it.
+    pub(super) fn store_now(&self, ino: INodeNo, offset: u64, byte: u8) -> bool {
+        self.notify(ino, "raise its size", |it| it.store(ino, offset, &[byte]))
+    }
+
+    fn notify(
+        &self,
+        ino: INodeNo,
+        task: &str,
+        send: impl FnOnce(&Notifier) -> io::Result<()>,
+    ) -> bool {
+        self.sentinel.get().inspect(|sentinel| sentinel.post());
+        let sent = self.mount.get().map(|(_, notifier)| send(notifier));
+        if let Some(Err(error)) = &sent {
+            warn!("inode {ino:?}: the kernel does not {task}: {error}");
         }
+        sent.is_some_and(|sent| sent.is_ok())
     }
 
     /// Drops the pages into which the kernel has copied a failed write, then calls `reply`. If the

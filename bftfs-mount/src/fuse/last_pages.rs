@@ -1,8 +1,8 @@
-//! The pages that shared mappings have changed when a mount ends while it is in use.
+//! The pages of shared mappings that the replicas refuse, or that are left when a mount ends.
 //!
-//! A thread that has the kernel write back cannot be killed until those writes are answered, and
-//! the process would never end. So they do not wait for the replicas: their pages are kept here,
-//! and they fail at once, because no msync may take them for written.
+//! At the end, a thread that has the kernel write back cannot be killed until those writes are
+//! answered, and the process would never end. So they do not wait for the replicas: their pages are
+//! kept here, and they fail at once, because no msync may take them for written.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, OnceLock};
@@ -11,6 +11,7 @@ use bftfs_fs::Ino;
 use parking_lot::Mutex;
 
 use super::WRITE_BYTES_MAX;
+use crate::backlog::Backlog;
 
 /// Adjacent pages of a file, as the kernel wrote them back.
 #[derive(Clone, Debug)]
@@ -45,6 +46,8 @@ struct State {
     is_ending: bool,
     /// Set by the first signal.
     signalled: Arc<OnceLock<()>>,
+    /// Takes the pages that are refused before that.
+    backlog: Option<Arc<Backlog>>,
     last_ticket: u64,
     /// Write-backs from before the end that are under way, or have failed since it was asked for.
     started: BTreeMap<u64, Extent>,
@@ -55,6 +58,11 @@ impl LastPages {
     /// Once `signalled` is set, the pages of write-backs that fail are kept.
     pub(crate) fn heed(&self, signalled: Arc<OnceLock<()>>) {
         self.state.lock().signalled = signalled;
+    }
+
+    /// Until then, they are lost to `backlog`.
+    pub(crate) fn save_with(&self, backlog: Arc<Backlog>) {
+        self.state.lock().backlog = Some(backlog);
     }
 
     /// From now on, pages are kept, calls fail, and files stay open and locked.
@@ -89,12 +97,21 @@ impl LastPages {
         None
     }
 
-    pub(super) fn write_ends(&self, ticket: u64, is_written: impl FnOnce() -> bool) {
+    pub(super) fn write_ends(
+        &self,
+        ticket: u64,
+        is_refused: bool,
+        is_written: impl FnOnce() -> bool,
+    ) {
         let state = self.state.lock();
         let keeps = state.is_ending || state.signalled.get().is_some();
         drop(state);
         if !keeps || is_written() {
-            self.state.lock().started.remove(&ticket);
+            let state = &mut *self.state.lock();
+            let refused = state.started.remove(&ticket).filter(|_| is_refused);
+            if let (Some(extent), Some(backlog)) = (refused, &state.backlog) {
+                backlog.lose_pages(vec![extent]);
+            }
         }
     }
 
@@ -124,7 +141,7 @@ mod tests {
         for (ino, offset, data) in [(2, 4, "older"), (2, 2, "ABC"), (2, 8, "YZ"), (3, 5, "x")] {
             let extent = Extent { ino: Ino(ino), handle: 1, offset, data: data.into() };
             let ticket = pages.write_starts(extent).expect("it is not ending");
-            pages.write_ends(ticket, || data != "older");
+            pages.write_ends(ticket, data == "older", || data != "older");
         }
         pages.begin();
         let saved: Vec<_> = pages.take_rest().into_iter().map(|extent| extent.data).collect();

@@ -5,6 +5,7 @@ use fuser::{FileHandle, INodeNo, ReplyEmpty};
 
 use super::Fuse;
 use super::asked::Asked;
+use super::replies::process;
 use crate::calls::enters_index;
 use crate::stats::Kind;
 
@@ -25,14 +26,17 @@ impl Fuse {
         if lock.kind != LockKind::Unlock && self.volume.attribute_cache().lock(Ino(node.0)) {
             self.kernel.expire(node);
         }
+        let (volume, who) = (self.volume.clone(), process(request));
         if !waits && enters_index(&lock) && self.indexes.contains(Ino(node.0)) {
-            return self.volume.enter_index(handle.0, lock, call);
+            return self.unlocks.after_closes(move || volume.enter_index(handle.0, lock, call));
         }
-        call = self.refreshing((node, handle), &lock, call);
-        if !waits {
-            return self.volume.set_lock(handle.0, (lock, class), None, call);
+        call = self.refreshing((node, who), &lock, self.holding((node, handle), &lock, call));
+        let mut signal = None;
+        if waits {
+            let (raised, expecting) = self.interrupts.expect(request.request_id(), call);
+            (signal, call) = (Some(raised), expecting);
         }
-        let (signal, call) = self.interrupts.expect(request.request_id(), call);
-        self.volume.set_lock(handle.0, (lock, class), Some(signal), call);
+        let set = move || volume.set_lock(handle.0, (lock, class), signal, call);
+        self.before_lock((node, who.pid), &lock, set);
     }
 }

@@ -49,11 +49,13 @@ impl PageCache {
 
 /// What the kernel is told about an open file.
 pub(super) fn flags(how: OpenHow) -> FopenFlags {
-    if how.uses_pages {
-        FopenFlags::empty()
-    } else {
-        FopenFlags::FOPEN_DIRECT_IO | FopenFlags::FOPEN_PARALLEL_DIRECT_WRITES
-    }
+    let mut flags = FopenFlags::empty();
+    flags.set(FopenFlags::FOPEN_KEEP_CACHE, how.keeps_pages);
+    flags.set(
+        FopenFlags::FOPEN_DIRECT_IO | FopenFlags::FOPEN_PARALLEL_DIRECT_WRITES,
+        !how.uses_pages,
+    );
+    flags
 }
 
 #[cfg(test)]

@@ -1,83 +1,201 @@
-//! Drops the pages of an SQLite database that has changed, before a transaction begins (decision
-//! 0020). With a mapping, SQLite would otherwise overwrite the commits of other mounts.
+//! Brings the kernel's pages and sizes of open files up to date with other mounts (decision 0066).
+//!
+//! A file whose watch is broken gets a *check*: before a lock is granted, before a mapped file is
+//! opened again, and otherwise at the next tick.
+//!
+//! A check waits for the replicas and for locked pages. Those wait for reads and write-backs, and
+//! these for the replicas. None of that waits for a check: only locks and opens do, and the kernel
+//! holds no lock of a page or an inode for them. A recall is acknowledged at once.
 
+mod check;
+
+use std::collections::HashSet;
+use std::fs;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
-use bftfs_fs::{Credentials, Ino, Lock, LockKind};
-use fuser::{FileHandle, INodeNo};
+use bftfs_fs::{Attributes, Ino, Lock, LockKind};
+use fuser::INodeNo;
 
 use super::{Fuse, Kernel};
-use crate::calls::Volume;
+use crate::calls::{OpenHow, Requester, Volume};
 use crate::session::Completion;
-use crate::session::refresh::Refresh;
+use crate::session::refresh::{Demand, Refresh, Waiter};
 
-/// SQLite begins with a shared lock of this byte, which excludes all writers of the file.
-const PENDING_BYTE: u64 = 1 << 30;
+/// The time between two ticks. A check may be put off once, and takes some round trips.
+const TICK: Duration = Duration::from_millis(400);
+/// The most checks that one tick begins. Without a cache, every open file needs one.
+const CHECKS_MAX: usize = 256;
+/// A process with more descriptors counts as one that has all files open.
+const DESCRIPTORS_MAX: usize = 256;
 
-/// A check of one file. However it ends, the next one follows.
-struct Check {
+/// See the module. It ticks until it is dropped.
+#[derive(Debug)]
+pub(super) struct Refresher {
     volume: Volume,
     kernel: Kernel,
-    file: (INodeNo, Credentials),
-    refresh: Arc<Refresh>,
+}
+
+impl Refresher {
+    pub(super) fn start(volume: Volume, kernel: Kernel) -> Arc<Self> {
+        let refresher = Arc::new(Self { volume, kernel });
+        refresher.tick();
+        refresher
+    }
+
+    fn tick(self: &Arc<Self>) {
+        let mut files = self.doubtful(self.volume.mapped().refreshes());
+        // With `-o actimeo`, a size may be old.
+        let keeps_sizes = self.volume.attribute_cache().is_on();
+        files.retain(|file| {
+            let has_pages = file.lock().has_pages;
+            has_pages || !(keeps_sizes || self.is_asked_for(file))
+        });
+        files.sort_by_cached_key(|file| {
+            let state = file.lock();
+            (!state.has_pages, state.checked)
+        });
+        files.into_iter().take(CHECKS_MAX).for_each(|file| self.check(file, Demand::default()));
+        self.volume.session().timer.later(self, TICK, Self::tick);
+    }
+
+    /// Those of these files that another mount may have changed since their last check.
+    fn doubtful(&self, mut files: Vec<Arc<Refresh>>) -> Vec<Arc<Refresh>> {
+        self.volume.connection().host(|host, now| {
+            files.retain(|file| {
+                let state = file.lock();
+                let is_watched =
+                    state.watch.as_ref().is_some_and(|it| host.client.is_unbroken(now, it));
+                !is_watched && state.claims.is_empty() && !host.files().is_in_snapshot(file.ino)
+            });
+        });
+        files
+    }
+
+    /// Whether the kernel has asked for the attributes of a file since the last tick. It learns of
+    /// changes from those, and a notification would make it ignore the next.
+    fn is_asked_for(&self, file: &Arc<Refresh>) -> bool {
+        let asked = self.volume.mapped().size(file).and_then(|size| size.asked);
+        asked.is_some_and(|asked| asked.elapsed() < TICK)
+    }
+
+    /// Finishes the `call` of a process that has got a lock, when the files that this may guard are
+    /// current: those with pages, and those that it has open. Only the latter are worth the end of
+    /// another mount's delegation.
+    fn grant(self: &Arc<Self>, locked: Ino, process: Requester, call: Completion<()>) {
+        let files = self.doubtful(self.volume.mapped().refreshes());
+        let has_others = files.iter().any(|file| file.ino != locked);
+        let open = has_others.then(|| open_files(process)).flatten();
+        if !files.is_empty() && call.set_interruptible(false) {
+            self.volume.session().watch(process.pid, &call);
+        }
+        let waiter = Waiter::new(call);
+        for file in files {
+            let insists =
+                file.ino == locked || open.as_ref().is_none_or(|it| it.contains(&file.ino));
+            if insists || file.lock().may_have_pages() {
+                self.check(file, Demand { waiters: vec![Arc::clone(&waiter)], insists });
+            }
+        }
+    }
+}
+
+/// The inode numbers of the files that a process has open, on any file system. `None` if they are
+/// unknown. Unlike `/proc/PID/fd`, these files are read without a request to the mount.
+fn open_files(process: Requester) -> Option<HashSet<Ino>> {
+    let entries = fs::read_dir(format!("/proc/{}/fdinfo", process.pid)).ok()?;
+    let mut files = HashSet::new();
+    for (count, entry) in entries.enumerate() {
+        let entry = entry.ok().filter(|_| count < DESCRIPTORS_MAX)?;
+        let text = match fs::read(entry.path()) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
+            text => text.ok()?,
+        };
+        let text = String::from_utf8_lossy(&text);
+        let number = text.lines().find_map(|line| line.strip_prefix("ino:"))?;
+        files.insert(Ino(number.trim().parse().ok()?));
+    }
+    Some(files)
 }
 
 impl Fuse {
-    /// A call that sets this lock.
+    /// A call of `process` that sets this lock.
     pub(super) fn refreshing(
         &self,
-        (node, handle): (INodeNo, FileHandle),
+        (node, process): (INodeNo, Requester),
         lock: &Lock,
         call: Completion<()>,
     ) -> Completion<()> {
-        let ino = Ino(node.0);
-        if (lock.kind, lock.start, lock.end) != (LockKind::Read, PENDING_BYTE, PENDING_BYTE) {
+        if lock.kind == LockKind::Unlock {
             return call;
         }
-        let (volume, kernel) = (self.volume.clone(), self.kernel.clone());
+        let refresher = Arc::clone(&self.refresher);
+        call.then(move |call, result| match result {
+            Ok(()) if !call.is_answered() => refresher.grant(Ino(node.0), process, call),
+            _ => call.finish(result),
+        })
+    }
+
+    /// A call that opens a file. If the kernel keeps its pages, they must be current.
+    pub(super) fn reopening<T: Send + 'static>(
+        &self,
+        node: INodeNo,
+        how: OpenHow,
+        call: Completion<T>,
+    ) -> Completion<T> {
+        if !how.keeps_pages {
+            return call;
+        }
+        let refresher = Arc::clone(&self.refresher);
         call.then(move |call, result| {
-            let refresh = result.ok().and_then(|()| volume.mapped().refresh(ino));
-            let Some((refresh, who)) = refresh.and_then(|it| Some((it, volume.opener(handle.0)?)))
-            else {
-                return call.finish(result);
-            };
-            if refresh.wait(call) {
-                Check::begin(&volume, &kernel, &(node, who), &refresh);
+            let file = refresher.volume.mapped().refresh(Ino(node.0)).filter(|_| result.is_ok());
+            let waiter = Waiter::new(Completion::new(move |_| call.finish(result)));
+            for file in refresher.doubtful(file.into_iter().collect()) {
+                refresher.check(file, Demand { waiters: vec![Arc::clone(&waiter)], insists: true });
             }
         })
     }
-}
 
-impl Check {
-    fn begin(
-        volume: &Volume,
-        kernel: &Kernel,
-        file: &(INodeNo, Credentials),
-        refresh: &Arc<Refresh>,
-    ) {
-        let Some(locks) = refresh.next_check() else { return };
-        let grant = || locks.into_iter().for_each(|lock| lock.finish(Ok(())));
-        let check = Self {
-            volume: volume.clone(),
-            kernel: kernel.clone(),
-            file: file.clone(),
-            refresh: refresh.clone(),
-        };
-        volume.stat_anyway(file.1.clone(), Ino(file.0.0), move |now| {
-            if now.is_ok_and(|now| check.refresh.is_fresh(&now)) {
-                return grant();
-            }
-            check.kernel.clone().write_back(check.file.0, move || {
-                check.refresh.dropped(now.ok());
-                grant();
-                drop(check);
-            });
-        });
+    /// A call for attributes. The kernel drops all pages if these show a change.
+    pub(super) fn sparing_reads(&self, call: Completion<Attributes>) -> Completion<Attributes> {
+        if !self.volume.mapped().reads.are_under_way() {
+            return call;
+        }
+        let (volume, kernel) = (self.volume.clone(), self.kernel.clone());
+        call.then(move |call, result| match result {
+            Ok(found) if volume.mapped().is_news(&found) => kernel.aside(move |_| {
+                volume.mapped().reads.wait();
+                call.finish(result);
+            }),
+            _ => call.finish(result),
+        })
     }
-}
 
-impl Drop for Check {
-    fn drop(&mut self) {
-        Self::begin(&self.volume, &self.kernel, &self.file, &self.refresh);
+    /// The kernel asks for the attributes of a file.
+    pub(super) fn note_stat(&self, node: INodeNo) {
+        self.volume.follow_kernel(node.0, |pages| pages.size.asked = Some(Instant::now()));
+    }
+
+    /// The kernel fills pages. It drops the oldest if the mount cannot remember more.
+    pub(super) fn make_room(&self) {
+        /// Ends an eviction, also one for which no thread can be started.
+        struct Eviction(Volume, bool);
+
+        impl Drop for Eviction {
+            fn drop(&mut self) {
+                self.0.mapped().evicted(self.1);
+            }
+        }
+
+        let Some(oldest) = self.volume.mapped().evict() else { return };
+        let mut eviction = Eviction(self.volume.clone(), false);
+        self.kernel.aside(move |kernel| {
+            eviction.0.mapped().reads.wait();
+            eviction.1 = oldest.into_iter().all(|(ino, bytes)| {
+                let bytes = (bytes.start.cast_signed(), (bytes.end - bytes.start).cast_signed());
+                kernel.drop_now(INodeNo(ino.0), bytes)
+            });
+            drop(eviction);
+        });
     }
 }

@@ -65,7 +65,7 @@ pub(super) fn entry(
     attributes: &Attributes,
     asked: Instant,
 ) {
-    volume.follow_kernel(attributes.ino.0, |pages| pages.sized(attributes.size));
+    volume.mapped().told(attributes, false);
     if let Some(mut paths) = volume.paths() {
         paths.found(attributes.ino, Some(&place));
     }
@@ -165,10 +165,7 @@ impl Fuse {
         let volume = self.volume.clone();
         self.call(request, kind, move |result: Result<Attributes, _>| match result {
             Ok(attributes) => {
-                volume.follow_kernel(attributes.ino.0, |pages| match kind {
-                    Kind::Setattr => pages.cut(attributes.size),
-                    _ => pages.sized(attributes.size),
-                });
+                volume.mapped().told(&attributes, matches!(kind, Kind::Setattr));
                 if matches!(kind, Kind::Setattr) {
                     volume.attribute_cache().resized(&attributes);
                 }
@@ -240,7 +237,7 @@ impl Fuse {
         let volume = self.volume.clone();
         self.call(request, Kind::Getattr, move |result: Result<Attributes, _>| match result {
             Ok(attributes) => {
-                volume.follow_kernel(attributes.ino.0, |pages| pages.sized(attributes.size));
+                volume.mapped().told(&attributes, false);
                 volume.known().seen(&attributes);
                 reply.statx(
                     &volume.attribute_cache().told(&attributes, asked),

@@ -234,7 +234,7 @@ impl Fuse {
         let call = self
             .call(request, Kind::Open, reply)
             .if_killed(move |(_, handle)| volume.release(handle));
-        let call = self.heeding_unseen(request, !how.truncate, call);
+        let call = self.reopening(node, how, self.heeding_unseen(request, !how.truncate, call));
         let volume = self.volume.clone();
         let open = move |call| volume.open_as(who, number(node), how, call, |opened| opened);
         if !self.volume.attribute_cache().is_on() {

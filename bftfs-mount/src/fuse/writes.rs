@@ -38,6 +38,9 @@ impl Fuse {
             started = Some((self.kernel.last_pages.clone(), ticket));
         } else {
             is_in_pages = self.volume.follow_write(handle, offset, data);
+            if is_in_pages {
+                self.make_room();
+            }
         }
         let (volume, kernel, who) = (self.volume.clone(), self.kernel.clone(), process(request));
         let bytes = (offset.cast_signed(), (data.len() as u64).cast_signed());
@@ -48,7 +51,8 @@ impl Fuse {
                     result.is_ok()
                         && volume.connection().files(|files| files.losses(Ino(ino.0))) == 0
                 };
-                last_pages.write_ends(ticket, is_written);
+                let is_refused = !result.as_ref().is_ok_and(|written| written.after.is_some());
+                last_pages.write_ends(ticket, is_refused, is_written);
             }
             let stored = result.as_ref().map_or(0, |written| i64::from(written.count));
             let is_forbidden = result.as_ref().is_err_and(|errno| {
@@ -95,7 +99,8 @@ impl Fuse {
         let may_be_all = to == WriteTo::Offset(0) && data.len() <= ATOMIC_BYTES_MAX;
         let start = may_be_all.then(|| data.to_vec());
         call.map(move |result| {
-            match result.as_ref().ok().and_then(|written| written.after) {
+            let after = result.as_ref().ok().and_then(|written| written.after);
+            match after.filter(|_| !matches!(to, WriteTo::Mapping(_))) {
                 Some(after) => volume.attribute_cache().written(&after, start.as_deref(), asked),
                 None => volume.attribute_cache().changed(Ino(node.0)),
             }

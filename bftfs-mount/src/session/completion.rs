@@ -176,7 +176,7 @@ impl<T: 'static> Completion<T> {
         let _answered = self.caller.answer(Err(error), drop);
     }
 
-    pub(super) fn is_answered(&self) -> bool {
+    pub(crate) fn is_answered(&self) -> bool {
         self.caller.lock().reply.is_none()
     }
 
@@ -185,9 +185,10 @@ impl<T: 'static> Completion<T> {
         Arc::downgrade(&caller)
     }
 
-    /// From now on an interrupt ends the call, so its thread need not be watched.
-    pub(super) fn make_interruptible(&self) {
-        self.caller.lock().is_interruptible = true;
+    /// Says whether an interrupt ends the call from now on, so that its thread need not be watched.
+    /// Returns whether that was so.
+    pub(crate) fn set_interruptible(&self, is_interruptible: bool) -> bool {
+        std::mem::replace(&mut self.caller.lock().is_interruptible, is_interruptible)
     }
 
     /// From now on the call ends early only if a signal ends its process.

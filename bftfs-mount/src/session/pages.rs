@@ -13,6 +13,8 @@ use std::ops::Range;
 use bftfs_fs::{Allocation, RUNS_MAX};
 use bytes::Bytes;
 
+use super::refresh::KernelSize;
+
 /// The size of the smallest page. A larger page of the kernel, as on arm64, is remembered as
 /// several of these: the kernel reads all of them at once, and zeroes by bytes.
 pub(super) const PAGE: usize = 4096;
@@ -26,6 +28,8 @@ pub(crate) struct Pages {
     /// The size of the file that the kernel knows. Its last page may hold more: what other mounts
     /// had appended when it was read.
     end: u64,
+    /// What is certain of that size.
+    pub(crate) size: KernelSize,
     /// Bytes that were written back since the last sync.
     unsynced: Marks,
     /// Bytes of which nobody knows what the replicas have.
@@ -90,6 +94,7 @@ impl Pages {
             let there = start.min(data.len())..end.min(data.len());
             // Copied, so that a page does not keep the whole answer in memory.
             self.known.insert(page, Bytes::copy_from_slice(&data[there]));
+            self.doubtful.remove(&page);
         }
     }
 
@@ -98,7 +103,13 @@ impl Pages {
         for (page, ..) in split(offset, length) {
             self.known.remove(&page);
             self.doubtful.remove(&page);
+            self.unsynced.remove(&page);
         }
+    }
+
+    /// The number of remembered pages in a range.
+    pub(super) fn count(&self, offset: u64, length: usize) -> usize {
+        self.known.range(offset / PAGE as u64..(offset + length as u64) / PAGE as u64).count()
     }
 
     /// The pages in a range as they were read; `None` for those that are not remembered.
@@ -174,15 +185,19 @@ impl Pages {
     /// The kernel learns the size from attributes. If it is news, it reads the pages again.
     pub(crate) fn sized(&mut self, size: u64) {
         self.end = size;
+        self.size.floor = self.size.floor.min(size);
     }
 
     /// The kernel learns that a write ended here.
     pub(crate) fn written(&mut self, end: u64) {
         self.end = self.end.max(end);
+        self.size.floor = self.size.floor.max(end);
     }
 
     /// The kernel has set the size. It zeroes what is beyond the old or the new end.
     pub(crate) fn cut(&mut self, size: u64) {
+        self.size.floor = size;
+        self.size.cuts += 1;
         if size != self.end {
             self.zero(size.min(self.end)..u64::MAX);
             self.end = size;

@@ -1,49 +1,135 @@
-//! The locks of one mapped file that are granted, and wait until its old pages are dropped.
+//! How current the kernel's copy of one open file is, and who waits until it is (decision 0066).
 //!
-//! One check runs at a time. Dropping pages voids any GETATTR that is under way, so a second drop
-//! for the same change could leave the holder of a lock with the old size.
+//! One check of a file runs at a time. Whoever comes meanwhile waits for the next, because the
+//! running one may have looked too early.
 
 use std::mem;
+use std::sync::Arc;
+use std::time::Instant;
 
-use bftfs_fs::Attributes;
-use parking_lot::Mutex;
+use bftfs_fs::{Attributes, Credentials, Ino, Time};
+use bftfs_proto::client::Watch;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::Completion;
 
-/// See the module.
-#[derive(Debug, Default)]
-pub(crate) struct Refresh(Mutex<State>);
+/// A call that succeeds when the last check has dropped it.
+#[derive(Debug)]
+pub(crate) struct Waiter(Mutex<Option<Completion<()>>>);
 
+impl Waiter {
+    pub(crate) fn new(call: Completion<()>) -> Arc<Self> {
+        Arc::new(Self(Mutex::new(Some(call))))
+    }
+}
+
+impl Drop for Waiter {
+    fn drop(&mut self) {
+        self.0.get_mut().take().into_iter().for_each(|call| call.finish(Ok(())));
+    }
+}
+
+/// Whom a check is for.
 #[derive(Debug, Default)]
-struct State {
-    /// No page is older than these attributes.
-    dropped: Option<Attributes>,
+pub(crate) struct Demand {
+    pub(crate) waiters: Vec<Arc<Waiter>>,
+    /// The check may end another mount's delegation.
+    pub(crate) insists: bool,
+}
+
+/// See the module.
+#[derive(Debug)]
+pub(crate) struct Refresh {
+    pub(crate) ino: Ino,
+    state: Mutex<State>,
+}
+
+#[derive(Debug)]
+pub(crate) struct State {
+    /// Who has opened the file, for reading if anybody has.
+    pub(crate) who: Credentials,
+    /// No page of the kernel is older than these attributes.
+    pub(crate) seen: Option<Attributes>,
+    /// While this is unbroken, the kernel lacks no change of another mount.
+    pub(crate) watch: Option<Arc<Watch>>,
+    /// The kernel has filled a page since the last drop began.
+    pub(crate) has_pages: bool,
+    /// The handles through which a lock keeps all other mounts from using the file.
+    pub(crate) claims: Vec<u64>,
+    /// When the last check began.
+    pub(crate) checked: Instant,
+    is_dropping: bool,
     is_checking: bool,
-    waiting: Vec<Completion<()>>,
+    next: Demand,
+}
+
+impl State {
+    pub(crate) const fn may_have_pages(&self) -> bool {
+        self.has_pages || self.is_dropping
+    }
+
+    /// All pages that the kernel has begun to fill are about to be dropped.
+    pub(crate) const fn begin_drop(&mut self) {
+        (self.has_pages, self.is_dropping) = (false, true);
+    }
+
+    pub(crate) const fn end_drop(&mut self, is_dropped: bool) {
+        self.has_pages |= !is_dropped;
+        self.is_dropping = false;
+    }
 }
 
 impl Refresh {
-    /// Adds a lock to the next check. Returns whether the caller has to begin that.
-    pub(crate) fn wait(&self, lock: Completion<()>) -> bool {
-        let mut state = self.0.lock();
-        state.waiting.push(lock);
-        !mem::replace(&mut state.is_checking, true)
+    /// For a file of which the kernel has no pages.
+    pub(super) fn new(who: Credentials, seen: &Attributes, watch: Option<Watch>) -> Self {
+        let state = State {
+            who,
+            seen: Some(*seen),
+            watch: watch.map(Arc::new),
+            has_pages: false,
+            claims: Vec::new(),
+            checked: Instant::now(),
+            is_dropping: false,
+            is_checking: false,
+            next: Demand::default(),
+        };
+        Self { ino: seen.ino, state: Mutex::new(state) }
     }
 
-    /// The locks for the next check, if one is needed.
-    pub(crate) fn next_check(&self) -> Option<Vec<Completion<()>>> {
-        let mut state = self.0.lock();
-        state.is_checking = !state.waiting.is_empty();
-        state.is_checking.then(|| mem::take(&mut state.waiting))
+    /// Do not hold the result across a call of the connection.
+    pub(crate) fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock()
     }
 
-    /// Whether the file is unchanged since its pages were dropped.
-    pub(crate) fn is_fresh(&self, now: &Attributes) -> bool {
-        self.0.lock().dropped.is_some_and(|then| (then.ctime, then.size) == (now.ctime, now.size))
+    /// Asks for a check. Returns the demand if the caller has to begin it.
+    pub(crate) fn demand(&self, more: Demand) -> Option<Demand> {
+        let mut state = self.lock();
+        if mem::replace(&mut state.is_checking, true) {
+            state.next.waiters.extend(more.waiters);
+            state.next.insists |= more.insists;
+            return None;
+        }
+        Some(more)
     }
 
-    /// The pages were dropped after the file had these attributes.
-    pub(crate) fn dropped(&self, before: Option<Attributes>) {
-        self.0.lock().dropped = before;
+    /// A check has ended. Returns the demand for the next, which the caller has to begin.
+    pub(crate) fn next_demand(&self) -> Option<Demand> {
+        let mut state = self.lock();
+        state.is_checking = !state.next.waiters.is_empty();
+        state.is_checking.then(|| mem::take(&mut state.next))
     }
+}
+
+/// What the mount knows of the attributes that the kernel has for a file.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct KernelSize {
+    /// The kernel's size is at least this. Attributes do not raise it: the kernel ignores those
+    /// that cross another reply or a notification.
+    pub(crate) floor: u64,
+    /// How often the kernel has set the size itself.
+    pub(crate) cuts: u64,
+    /// The size and the mtime of the last attributes.
+    pub(crate) told: Option<(u64, Time)>,
+    /// When it last asked for them.
+    pub(crate) asked: Option<Instant>,
 }

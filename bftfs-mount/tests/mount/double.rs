@@ -55,6 +55,7 @@ struct Shared {
     renewals: Mutex<BTreeMap<u64, u64>>,
     listeners: Mutex<Vec<(Arc<AtomicU64>, Listener)>>,
     hook: Mutex<Option<Hook>>,
+    delay: Mutex<Option<Hook>>,
 }
 
 struct State {
@@ -78,10 +79,19 @@ impl Default for Double {
 impl Double {
     /// A cluster with a capacity of `bytes`.
     pub(crate) fn with_capacity(bytes: u64) -> Self {
+        Self::new(bytes, bftfs_fs::LEVEL)
+    }
+
+    /// A cluster that has not risen beyond this level.
+    pub(crate) fn at_level(level: u32) -> Self {
+        Self::new(CAPACITY.0, level)
+    }
+
+    fn new(bytes: u64, level: u32) -> Self {
         let service = FileSystem::new(bytes, CAPACITY.1);
         let mut tree = Tree::new();
         service.genesis(&mut tree);
-        service.begin_at_level(&mut tree, bftfs_fs::LEVEL);
+        service.begin_at_level(&mut tree, level);
         Self::connect(Arc::new(Shared {
             state: Mutex::new(State { service, tree, time: 0 }),
             sessions: AtomicU64::new(0),
@@ -94,6 +104,7 @@ impl Double {
             renewals: Mutex::default(),
             listeners: Mutex::default(),
             hook: Mutex::default(),
+            delay: Mutex::default(),
         }))
     }
 }
@@ -163,6 +174,11 @@ impl Double {
         act: impl FnOnce() + Send + 'static,
     ) {
         *self.shared.hook.lock().expect("lock") = Some((is_it, Box::new(act)));
+    }
+
+    /// The same, but other operations of that session overtake it.
+    pub(crate) fn delay(&self, is_it: fn(&Operation) -> bool, act: impl FnOnce() + Send + 'static) {
+        *self.shared.delay.lock().expect("lock") = Some((is_it, Box::new(act)));
     }
 
     /// Takes a delegated directory away from its mount, which does not hear of it.
@@ -264,7 +280,7 @@ impl Shared {
         }
         if id == SessionId(LOST) {
             drop(state);
-            self.tell(id, &ClientEvent::SessionLost { is_settled: false });
+            self.tell(id, &ClientEvent::SessionLost { session: id, is_settled: false });
             session.store(self.new_session(), Ordering::SeqCst);
             return Err(Failure::SessionLost);
         }
@@ -295,7 +311,18 @@ impl Shared {
 
 impl Backend for Double {
     fn submit(&self, operation: Bytes, how: How, done: Done) -> u64 {
-        self.jobs.send((operation, how, done)).expect("the thread runs");
+        let is_due =
+            |it: &mut Hook| Call::decode(&operation).is_ok_and(|call| it.0(&call.operation));
+        let (delay, jobs) =
+            (self.shared.delay.lock().expect("lock").take_if(is_due), self.jobs.clone());
+        let send = move || jobs.send((operation, how, done)).expect("the thread runs");
+        match delay {
+            Some((_, act)) => drop(thread::spawn(move || {
+                act();
+                send();
+            })),
+            None => send(),
+        }
         0
     }
 

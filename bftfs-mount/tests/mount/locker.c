@@ -43,6 +43,13 @@ static int count(int fd, const char *how, int rounds) {
     return 0;
 }
 
+// Takes a lock of the whole file with "flock", "wait" or "ofd-wait", or releases it.
+static int lock_all(int fd, const char *how, int takes) {
+    struct flock lock = {.l_type = takes ? F_WRLCK : F_UNLCK, .l_whence = SEEK_SET};
+    if (!strcmp(how, "flock")) return flock(fd, takes ? LOCK_EX : LOCK_UN);
+    return fcntl(fd, command_of(how), &lock);
+}
+
 // Reads or writes as libaio does.
 static long asynchronously(int operation, int fd, long offset, long length) {
     static char buffer[1 << 20];
@@ -65,8 +72,8 @@ static int map(const char *line, char *answer) {
     static char *mapped;
     static long length;
     long offset;
-    int fd;
-    char byte;
+    int fd, rounds;
+    char byte, how[32];
     if (sscanf(line, "map %d %ld", &fd, &length) == 2) {
         mapped = mmap(NULL, length, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
         return mapped == MAP_FAILED ? -1 : 0;
@@ -74,6 +81,20 @@ static int map(const char *line, char *answer) {
     if (sscanf(line, "poke %ld %c", &offset, &byte) == 2) return mapped[offset] = byte, 0;
     if (sscanf(line, "every-other %ld %c", &offset, &byte) == 2) {
         for (; offset < length; offset += 2) mapped[offset] = byte;
+        return 0;
+    }
+    // Adds one to the mapping's first byte in each round, under a lock of the descriptor. It needs
+    // no msync on a local disk.
+    if (sscanf(line, "add %d %31s %d", &fd, how, &rounds) == 3) {
+        while (rounds--) {
+            if (lock_all(fd, how, 1)) return -1;
+            mapped[0]++;
+            if (lock_all(fd, how, 0)) return -1;
+        }
+        return 0;
+    }
+    if (sscanf(line, "scan %ld", &offset) == 1) {
+        for (; offset < length; offset += 4096) (void)((volatile char *)mapped)[offset];
         return 0;
     }
     if (sscanf(line, "read-into %d %ld", &fd, &offset) == 2)

@@ -1,12 +1,13 @@
 //! Shared mappings beside other calls and other mounts, with the default options.
 
-use std::fs::{self, File, OpenOptions};
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::fs::{self, File, OpenOptions, Permissions};
+use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::path::Path;
+use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
-use bftfs_fs::Ino;
+use bftfs_fs::{Ino, Operation};
 use bftfs_mount::session::Mode;
 use rustix::fs::{FallocateFlags, SeekFrom, copy_file_range, fallocate, seek};
 use rustix::io::Errno;
@@ -219,5 +220,102 @@ fn a_mapping_writes_again_what_failed_or_was_lost_and_nothing_else() {
         open(&there.at(name)).write_all_at(b"B", 0).expect("write");
         assert_eq!([program.ask("poke 1 A"), program.ask("msync")], ["ok"; 2], "{name}");
         assert_eq!(fs::read(there.at(name)).expect("read"), b"BA.", "{name}");
+    }
+}
+
+#[test]
+fn a_mapping_writes_only_what_it_changed_however_much_it_has_read() {
+    // Beyond the 16 MiB that these mounts remember.
+    const SIZE: u64 = 72 << 20;
+    need_fuse!();
+    let double = Double::default();
+    let ((here, _), there) = (Mounted::by_default(&double), Mounted::new(&double, Mode::Relatime));
+    File::create(there.at("f")).expect("create").set_len(SIZE).expect("grow");
+    let mut program = mapping(&here.at("f"), 72 << 20);
+    let (other, places) = (open(&there.at("f")), [0, SIZE / 2, SIZE - 4096]);
+    assert_eq!([program.ask("poke 9 A"), program.ask("scan 0")], ["ok"; 2]);
+    for at in places {
+        assert_eq!(program.ask(&format!("poke {at} A")), "ok");
+    }
+    for at in places {
+        other.write_all_at(b"B", at + 1).expect("write");
+    }
+    assert_eq!(program.ask("msync"), "ok");
+    let found = places.map(|at| {
+        let mut bytes = [0; 10];
+        other.read_exact_at(&mut bytes, at).expect("read");
+        (bytes[0], bytes[1], bytes[9])
+    });
+    assert_eq!(found, [(b'A', b'B', b'A'), (b'A', b'B', 0), (b'A', b'B', 0)]);
+}
+
+/// Whether another mount changes a file first, and a call on it.
+type Overlap = (bool, fn(&Path, &File));
+
+#[test]
+fn a_read_into_a_mapping_survives_an_open_a_stat_a_chmod_and_a_lock() {
+    need_fuse!();
+    let double = Double::default();
+    let ((here, _), there) = (Mounted::by_default(&double), Mounted::new(&double, Mode::Relatime));
+    fs::write(here.at("source"), b"R").expect("write");
+    let calls: [Overlap; 5] = [
+        (false, |path, _| drop(File::open(path).expect("open"))),
+        (true, |path, _| drop(File::open(path).expect("open"))),
+        (true, |_, file| assert_eq!(file.metadata().expect("stat").len(), 3)),
+        (false, |_, file| file.set_permissions(Permissions::from_mode(0o600)).expect("chmod")),
+        (true, |_, file| file.lock().expect("flock")),
+    ];
+    for (index, (is_changed, call)) in calls.into_iter().enumerate() {
+        let name = format!("f{index}");
+        fs::write(here.at(&name), b"...").expect("write");
+        let (file, mut program) = (open(&here.at(&name)), mapping(&here.at(&name), 3));
+        assert_eq!(program.ask(&format!("open {}", here.at("source").display())), "ok 4");
+        assert_eq!(program.ask("peek 0"), "ok .");
+        let ((arrives, arrived), (release, held)) = (mpsc::channel(), mpsc::channel::<()>());
+        double.delay(
+            |it| matches!(it, Operation::Read { .. }),
+            move || {
+                arrives.send(()).expect("the test waits");
+                held.recv().unwrap_or_default();
+            },
+        );
+        program.tell("read-into 4 1");
+        arrived.recv().expect("the read begins");
+        if is_changed {
+            open(&there.at(&name)).write_all_at(b"B", 2).expect("write");
+        }
+        thread::scope(|scope| {
+            scope.spawn(|| call(&here.at(&name), &file));
+            thread::sleep(BRIEFLY);
+            drop(release);
+        });
+        assert_eq!([program.answer(), program.ask("msync")], ["ok"; 2]);
+        let expected = if is_changed { b".RB" } else { b".R." };
+        assert_eq!(fs::read(there.at(&name)).expect("read"), expected, "{index}");
+    }
+}
+
+#[test]
+fn what_a_mapping_stored_under_a_lock_is_written_however_that_ends() {
+    need_fuse!();
+    let double = Double::default();
+    let ((here, _), there) = (Mounted::by_default(&double), Mounted::new(&double, Mode::Relatime));
+    let ways = [
+        ("set 4 w 0 0", "set 4 u 0 0"),
+        ("set 4 w 0 0", "set 4 r 0 0"),
+        ("set 4 w 0 0", "close 4"),
+        ("ofd-set 4 w 0 0", "close 4"),
+        ("flock 4 2", "close 4"),
+    ];
+    for (index, (lock, unlock)) in ways.into_iter().enumerate() {
+        let (name, guard) = (format!("f{index}"), format!("lock{index}"));
+        fs::write(here.at(&name), b".").expect("write");
+        let mut program = mapping(&here.at(&name), 1);
+        assert_eq!(program.ask(&format!("open {}", here.at(&guard).display())), "ok 4");
+        assert_eq!([lock, "poke 0 A", unlock].map(|order| program.ask(order)), ["ok"; 3]);
+        // The same mount's next lock comes after the close.
+        let mut next = Locker::with(&here.at(&guard));
+        assert_eq!(["set 3 r 0 0", "flock 3 5"].map(|order| next.ask(order)), ["ok"; 2]);
+        assert_eq!(fs::read(there.at(&name)).expect("read"), b"A", "{lock}, {unlock}");
     }
 }

@@ -186,3 +186,15 @@ fn a_synchronous_write_fails_if_changes_of_other_files_are_lost_while_it_waits()
     assert_eq!(written, Err(Errno::IO));
     assert_eq!([(); 2].map(|()| rustix::fs::fsync(&journal)), [Err(Errno::IO), Ok(())]);
 }
+
+/// Few kernels pass that call on.
+#[test]
+fn syncfs_sends_what_is_unsent() {
+    need_fuse!();
+    let (mount, behind) = Mounted::by_default(&Double::default());
+    let file = open(&mount.at("new/f"), OFlags::empty());
+    file.write_all_at(b"text", 0).expect("write");
+    assert_eq!(behind.status().unsent, 1);
+    assert_eq!(call(|done| mount.volume.syncfs(done)), Ok(()));
+    assert_eq!(behind.status().unsent, 0);
+}

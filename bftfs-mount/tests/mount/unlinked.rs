@@ -210,6 +210,7 @@ fn a_file_opened_while_another_mount_unlinks_it_is_kept_or_stale() {
         synced: false,
         keeps_atime: false,
         uses_pages: false,
+        keeps_pages: false,
     };
     let double = Double::default();
     // The mounts renew when they are told to, and once more after unlinked files were reported.

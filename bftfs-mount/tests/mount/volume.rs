@@ -27,6 +27,7 @@ const READ: OpenHow = OpenHow {
     synced: false,
     keeps_atime: false,
     uses_pages: false,
+    keeps_pages: false,
 };
 pub(crate) const BOTH: OpenHow = OpenHow {
     mask: access::READ | access::WRITE,
@@ -35,6 +36,7 @@ pub(crate) const BOTH: OpenHow = OpenHow {
     synced: false,
     keeps_atime: false,
     uses_pages: false,
+    keeps_pages: false,
 };
 
 /// A backend that holds operations back until a test executes them.

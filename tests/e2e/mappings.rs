@@ -1,0 +1,242 @@
+//! The kernel's pages and sizes of open files, while another mount changes these files.
+
+use std::fs::{self, File};
+use std::io::{IoSlice, Read as _};
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, ensure};
+use bftfs_dev::{MountGuard, MountMode};
+use rustix::fs::{copy_file_range, sendfile};
+use rustix::io::{ReadWriteFlags, pwritev2};
+
+use crate::admin::admin;
+use crate::lab::{Lab, with_cluster};
+use crate::locker::Locker;
+use crate::timing::HUNG;
+
+/// flock(2), fcntl(2), and fcntl(2) with an OFD lock, as the locker names them.
+const LOCKS: [&str; 3] = ["flock", "wait", "ofd-wait"];
+/// Time for several checks of each open file.
+const TICKS: Duration = Duration::from_secs(2);
+
+fn two(lab: &Lab) -> Result<[MountGuard; 2]> {
+    let mount = |name| lab.mount_with(name, MountMode::default(), &[]);
+    Ok([mount("a")?, mount("b")?])
+}
+
+fn at(mount: &MountGuard, name: &str) -> PathBuf {
+    mount.point().join(name)
+}
+
+fn open(path: &Path) -> Result<File> {
+    Ok(File::options().read(true).write(true).open(path)?)
+}
+
+/// A process that has a file as descriptor 3 and in a mapping, and another as descriptor 4.
+fn mapper(mount: &MountGuard, name: &str, other: &str) -> Result<Locker> {
+    let mut program = Locker::with(&at(mount, name));
+    ensure!(program.ask(&format!("open {}", at(mount, other).display())) == "ok 4");
+    ensure!(program.ask("map 3 8192") == "ok");
+    Ok(program)
+}
+
+fn until(what: &str, mut holds: impl FnMut() -> Result<bool>) -> Result<()> {
+    let start = Instant::now();
+    while !holds()? {
+        ensure!(start.elapsed() < HUNG, "this never happens: {what}");
+        sleep(Duration::from_millis(20));
+    }
+    Ok(())
+}
+
+#[test]
+fn a_mapped_counter_loses_nothing_under_any_lock_of_its_file_or_of_another() {
+    with_cluster(4, |lab| {
+        let mounts = two(lab)?;
+        fs::create_dir(at(&mounts[0], "d"))?;
+        for name in ["counter", "d/counter"] {
+            fs::write(at(&mounts[0], name), [0])?;
+            let mut programs =
+                [mapper(&mounts[0], name, "lock")?, mapper(&mounts[1], name, "lock")?];
+            let mut sum = 0;
+            for (descriptor, how) in [3, 4].into_iter().flat_map(|it| LOCKS.map(|how| (it, how))) {
+                for turn in 0..4 {
+                    ensure!(programs[turn % 2].ask(&format!("add {descriptor} {how} 1")) == "ok");
+                }
+                programs.iter_mut().for_each(|it| it.tell(&format!("add {descriptor} {how} 4")));
+                ensure!(programs.each_ref().map(Locker::answer) == ["ok"; 2]);
+                sum += 12;
+                let found = fs::read(at(&mounts[1], name))?;
+                ensure!(found == [sum], "{name}, {how} of {descriptor}: {found:?}, not {sum}");
+            }
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn a_mapped_counter_loses_nothing_in_an_outage() {
+    with_cluster(4, |lab| {
+        let mounts = two(lab)?;
+        let mut programs = Vec::new();
+        for (how, descriptor) in LOCKS.into_iter().zip([4, 3, 3]) {
+            fs::write(at(&mounts[0], how), [0])?;
+            for mount in &mounts {
+                programs.push((mapper(mount, how, "lock")?, format!("add {descriptor} {how} 15")));
+            }
+        }
+        programs.iter_mut().for_each(|(program, order)| program.tell(order));
+        until("a counter grows", || Ok(fs::read(at(&mounts[0], LOCKS[0]))? > vec![2]))?;
+        // All leases end meanwhile.
+        [2, 3].into_iter().try_for_each(|id| lab.cluster.kill(id))?;
+        sleep(2 * TICKS);
+        [2, 3].into_iter().try_for_each(|id| lab.cluster.restart(id))?;
+        for (program, order) in &programs {
+            ensure!(program.answer_within(HUNG).is_some_and(|it| it == "ok"), "{order}");
+        }
+        for how in LOCKS {
+            let found = fs::read(at(&mounts[1], how))?;
+            ensure!(found == [30], "{how}: {found:?}");
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn without_a_lock_every_way_to_read_catches_up() {
+    with_cluster(4, |lab| {
+        let [a, b] = two(lab)?;
+        let names = ["mapped", "sent", "read", "copied"];
+        names.iter().try_for_each(|name| fs::write(at(&a, name), "old!"))?;
+        let mut program = mapper(&a, "mapped", "read")?;
+        let (sent, copied) = (open(&at(&a, "sent"))?, open(&at(&a, "copied"))?);
+        let copy = File::create(at(&a, "copy"))?;
+        let send = || -> Result<Vec<u8>> {
+            let ((mut out, into), mut bytes) = (std::io::pipe()?, Vec::new());
+            sendfile(into, &sent, Some(&mut 0), 99)?;
+            out.read_to_end(&mut bytes)?;
+            Ok(bytes)
+        };
+        ensure!(program.ask("peek 0") == "ok o" && send()? == b"old!");
+        names.iter().try_for_each(|name| {
+            open(&at(&b, name))?.write_all_at(b"OLD!new!", 0).context(*name)
+        })?;
+        until("the mapping is new", || Ok(program.ask("peek 0") == "ok O"))?;
+        until("sendfile sends all", || Ok(send()? == b"OLD!new!"))?;
+        until("libaio reads the end", || Ok(program.ask("aio-read 4 4 4") == "ok 4"))?;
+        until("the end is copied", || {
+            Ok(copy_file_range(&copied, Some(&mut 4), &copy, Some(&mut 0), 4)? == 4)
+        })?;
+        ensure!(fs::read(at(&b, "copy"))? == b"new!");
+        Ok(())
+    });
+}
+
+/// The lock is of another file, and the data is in the other mount's delegation.
+#[test]
+fn under_a_lock_the_end_of_an_open_file_is_current() {
+    with_cluster(4, |lab| {
+        let [a, b] = two(lab)?;
+        fs::create_dir(at(&b, "d"))?;
+        fs::write(at(&b, "d/log"), "")?;
+        let (ours, theirs) = (open(&at(&a, "d/log"))?, open(&at(&b, "d/log"))?);
+        let lock = File::create(at(&a, "lock"))?;
+        for round in 0..3 {
+            delegate(&b, "d")?;
+            theirs.write_all_at(b"b", 2 * round)?;
+            lock.lock()?;
+            pwritev2(&ours, &[IoSlice::new(b"a")], 0, ReadWriteFlags::APPEND)?;
+            lock.unlock()?;
+        }
+        ensure!(fs::read(at(&b, "d/log"))? == b"bababa");
+        Ok(())
+    });
+}
+
+fn delegations(mount: &MountGuard) -> Result<u64> {
+    mount.counters()?.other["behind"]["delegations"].as_u64().context("a mount counts them")
+}
+
+/// Changes a directory until the mount has it.
+fn delegate(mount: &MountGuard, directory: &str) -> Result<()> {
+    until("it is delegated", || {
+        fs::write(at(mount, directory).join("busy"), "x")?;
+        Ok(delegations(mount)? == 1)
+    })
+}
+
+#[test]
+fn idle_files_end_no_delegation_even_while_another_process_locks() {
+    with_cluster(4, |lab| {
+        let [a, b] = two(lab)?;
+        fs::create_dir(at(&b, "d"))?;
+        fs::write(at(&b, "d/f"), "old")?;
+        let mut idle = mapper(&a, "d/f", "d/g")?;
+        ensure!(idle.ask("peek 0") == "ok o");
+        let mut busy = Locker::with(&at(&a, "lock"));
+        delegate(&b, "d")?;
+        open(&at(&b, "d/f"))?.write_all_at(b"new", 0)?;
+        sleep(TICKS);
+        ensure!(busy.ask("count 3 flock 3") == "ok");
+        ensure!(delegations(&b)? == 1);
+        until("the mapping is new", || Ok(idle.ask("peek 0") == "ok n"))
+    });
+}
+
+#[test]
+fn a_mounts_own_changes_drop_no_pages() {
+    with_cluster(4, |lab| {
+        let mount = lab.mount_with("a", MountMode::default(), &[])?;
+        fs::create_dir(at(&mount, "d"))?;
+        for name in ["f", "d/f"] {
+            fs::write(at(&mount, name), [0])?;
+            let mut program = mapper(&mount, name, "lock")?;
+            let reads = || {
+                let count = mount.counters()?.other["fuse"]["read"]["count"].as_u64();
+                count.context("a mount counts its reads")
+            };
+            // A busy machine may lose a lease now and then.
+            until("five changes read no page", || {
+                let orders = ["set 3 r 0 0", "poke 0 A", "msync", "set 3 u 0 0"];
+                ensure!(orders.map(|order| program.ask(order)) == ["ok"; 4]);
+                let before = reads()?;
+                for _ in 0..5 {
+                    ensure!(orders.map(|order| program.ask(order)) == ["ok"; 4]);
+                }
+                Ok(reads()? == before)
+            })?;
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn pages_that_the_replicas_refuse_are_saved_and_counted() {
+    with_cluster(4, |lab| {
+        admin(lab, &["capacity", "--bytes", "2M"])?;
+        let saved = lab.directory("saved")?;
+        let options = ["--rescue-dir", saved.to_str().context("a plain path")?];
+        let mount = lab.mount_with("a", MountMode::default(), &options)?;
+        File::create(at(&mount, "f"))?.set_len(8192)?;
+        let mut program = mapper(&mount, "f", "lock")?;
+        ensure!(program.ask("poke 4097 M") == "ok");
+        let other = File::create(at(&mount, "other"))?;
+        let mut end = 0;
+        for size in [1 << 20, 1 << 15, 512] {
+            while let Ok(count) = other.write_at(&vec![1; size], end) {
+                end += count as u64;
+            }
+        }
+        ensure!(program.ask("munmap") == "ok");
+        let rescue = || Ok::<_, anyhow::Error>(mount.counters()?.other["rescue"].clone());
+        until("the page is saved", || Ok(rescue()?["directories"][0].is_string()))?;
+        let directory = PathBuf::from(rescue()?["directories"][0].as_str().context("a path")?);
+        let page = fs::read_dir(directory.join("inodes"))?.next().context("a page")??.path();
+        ensure!(page.to_string_lossy().contains("+4096.") && fs::read(page)?[..3] == *b"\0M\0");
+        ensure!(mount.counters()?.other["behind"]["lost"] == 1);
+        Ok(())
+    });
+}
