@@ -55,7 +55,10 @@ struct Two {
 
 impl Two {
     fn mount(setting: Setting) -> Self {
-        let double = setting.double();
+        Self::of(setting.double())
+    }
+
+    fn of(double: Double) -> Self {
         let here = Mounted::new(&double, Mode::Strict);
         let there = Mounted::new(&double, Mode::RoLookup);
         fs::write(here.at("f"), b"contents").expect("write");
@@ -249,7 +252,8 @@ fn a_signal_ends_a_wait_that_has_no_answer_yet(setting: Setting) {
 #[test]
 fn a_wait_that_ends_with_an_error_gets_no_lock() {
     need_fuse!();
-    let two = Two::mount(Setting::Uncached);
+    // At this level, a chmod takes the rights of an open file.
+    let two = Two::of(Double::at_level(5).in_setting(Setting::Uncached));
     let mut holder = two.here();
     assert_eq!(holder.ask("flock 3 6"), "ok");
     let (volume, user) = (&two.there.volume, Requester { pid: 0, uid: 7, gid: 7 });

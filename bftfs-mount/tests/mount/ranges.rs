@@ -2,6 +2,7 @@
 //! I/O, and the largest offsets.
 
 use std::fs::{self, File, OpenOptions};
+use std::io::Write as _;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::process::Command;
@@ -72,6 +73,19 @@ fn a_big_hole_is_punched_in_steps() {
     assert_eq!(seek(&file, SeekFrom::Data(0)), Ok(599 * BLOCK));
     let seen = file.metadata().expect("stat");
     assert_eq!((seen.len(), seen.blocks()), (599 * BLOCK + 1, 1));
+}
+
+#[test]
+fn an_allocation_holds_its_room_while_others_fill_the_file_system() {
+    need_fuse!();
+    let mount = Mounted::new(&Double::with_capacity(4 << 20), Mode::Relatime);
+    let (file, mut other) = (create(&mount.at("f")), create(&mount.at("other")));
+    assert_eq!(fallocate(&file, FallocateFlags::empty(), 0, 1 << 40), Err(Errno::NOSPC));
+    assert_eq!(fallocate(&file, FallocateFlags::KEEP_SIZE, 0, 1), Err(Errno::OPNOTSUPP));
+    assert_eq!(file.metadata().expect("stat").len(), 0);
+    fallocate(&file, FallocateFlags::empty(), 0, 3 << 20).expect("allocated");
+    while other.write_all(&[1; 1 << 16]).is_ok() {}
+    file.write_all_at(&vec![2; 3 << 20], 0).expect("it has its room");
 }
 
 #[test]

@@ -1,19 +1,24 @@
-//! Programs lose set-ID bits and capabilities as on a local file system.
+//! Programs lose set-ID bits and capabilities, and open files keep their rights, as on a local file
+//! system.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, chown};
 use std::path::Path;
 
-use bftfs_mount::session::Mode;
+use bftfs_fs::{Allocation, SetAttributes, access};
+use bftfs_mount::calls::{OpenHow, Requester, WriteTo};
+use bftfs_mount::session::{Error, Mode};
 use rustix::fs::{XattrFlags, getxattr, setxattr};
 
 use crate::kernel::{as_user, chmod};
 use crate::mounted::Mounted;
 use crate::setting::{Setting, in_every_setting};
+use crate::volume::call;
 
 in_every_setting! {
     programs_lose_their_rights_as_on_a_local_file_system,
     an_owner_lists_only_what_it_may_read,
+    an_open_file_keeps_its_rights,
 }
 
 const CAPABILITY: &str = "security.capability";
@@ -81,4 +86,26 @@ fn an_owner_lists_only_what_it_may_read(setting: Setting) {
         let said = as_user(mount.path(), &format!("ls {mode} 2>/dev/null; echo $?"));
         assert_eq!(said.trim(), status, "mode {mode:o}");
     }
+}
+
+fn an_open_file_keeps_its_rights(setting: Setting) {
+    let mount = Mounted::new(&setting.double(), Mode::Relatime);
+    fs::create_dir(mount.at("d")).expect("mkdir");
+    let (path, user) = (mount.at("d/f"), Requester { pid: 0, uid: 7, gid: 7 });
+    fs::write(&path, "text").expect("write");
+    chmod(&path, 0o666);
+    let (volume, ino) = (&mount.volume, fs::metadata(&path).expect("stat").ino());
+    let how = OpenHow { mask: access::READ | access::WRITE, ..OpenHow::default() };
+    let open = || call(|then| volume.open(user, ino, how, then));
+    let handle = open().expect("open");
+    chmod(&path, 0o4700);
+    assert_eq!(open(), Err(Error::ACCESS));
+
+    call(|then| volume.write(handle, WriteTo::Offset(0), b"n", then)).expect("write");
+    let cut = SetAttributes { size: Some(3), ..SetAttributes::default() };
+    call(|then| volume.setattr(user, ino, Some(handle), cut, then)).expect("ftruncate");
+    let reserve = Allocation::Reserve { keep_size: false };
+    call(|then| volume.allocate(handle, 0, 4, reserve, then)).expect("fallocate");
+    assert_eq!(call(|then| volume.read(handle, 0, 9, then)), Ok("nex\0".into()));
+    assert_eq!(call(|then| volume.getattr(user, ino, then)).expect("stat").mode, 0o700);
 }

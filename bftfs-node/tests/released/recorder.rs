@@ -199,6 +199,10 @@ fn scenes_of_level_6(script: &mut Script) {
     script.first_scene("two lanes of logs", of_level_5, level6::lanes);
     script.first_scene("conditional changes", of_level_5, level6::conditions);
     script.first_scene("records of expired sessions", of_level_5, level6::expired_sessions);
+    script.first_scene("locks of expired sessions", of_level_5, level6::expired_locks);
+    script.first_scene("truncations from the end", of_level_5, level6::truncations);
+    script.first_scene("allocations that hold room", of_level_5, level6::allocations);
+    script.first_scene("rights of open files", of_level_5, level6::open_rights);
 }
 
 fn cluster_file() -> String {

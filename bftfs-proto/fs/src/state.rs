@@ -11,6 +11,7 @@ use crate::attributes::{Attributes, Ino, Time};
 use crate::call::Credentials;
 use crate::errno::Errno;
 use crate::layout::{self, Inode, SUPERBLOCK_KEY, Superblock};
+use crate::level::{Feature, has};
 use crate::objects;
 use crate::operation::{Balance, OPERATION_STEPS_MAX, Rule};
 
@@ -50,6 +51,14 @@ impl Reach {
         match self {
             Self::Shared => true,
             Self::Delegated(_) => false,
+        }
+    }
+
+    /// Whether a holder executes the operation, or has done so. A dry run reaches all numbers.
+    const fn is_of_holder(self) -> bool {
+        match self {
+            Self::Shared => false,
+            Self::Delegated(delegated) => delegated.last.0 != u64::MAX,
         }
     }
 }
@@ -175,6 +184,12 @@ impl Reader<'_> {
 }
 
 impl Writer<'_> {
+    /// Whether a rule holds that holders do not know. A log keeps the old one, so that the replicas
+    /// compute what its holder has computed.
+    pub(crate) fn has_outside_logs(&self, feature: Feature) -> bool {
+        !self.reach.is_of_holder() && has(self.tree, feature)
+    }
+
     /// Whether this operation did so much that it leaves deferrable work to the following ones.
     pub(crate) fn is_spent(&self) -> bool {
         self.tree.steps() - self.began > OPERATION_STEPS_MAX / 2

@@ -63,6 +63,9 @@ features! {
     3 BlockEdits "A write-back edits each block once, not once for each run.",
     4 LostContents "A block can be marked as lost. What needs its bytes fails with EIO.",
     5 LostAttributes "So can the value of an extended attribute, unless it is an ACL.",
+    6 CutsFromEnd "A truncation that takes several operations shortens its file with each.",
+    6 StoredZeros "An allocation stores zeros, and so holds its room.",
+    6 OpenRights "An open file keeps its rights if its client may act as the owner or as root.",
     // Snapshots and retention.
     4 RetainedOpens "An open for writing is refused if retention would refuse the writes.",
     4 FrozenTemporaries "A chmod also freezes a file that gets its retained name afterwards.",

@@ -1,11 +1,16 @@
 //! Scenes that meet rules of level 6 at level 5, and again after the rise.
 
-use bftfs_fs::Errno::{EINVAL, EOPNOTSUPP, ESTALE};
-use bftfs_fs::{Ino, Lane, Operation, ROOT, Response, Time};
+use bftfs_fs::Errno::{EACCES, EINVAL, ENOSPC, EOPNOTSUPP, ESTALE};
+use bftfs_fs::{Allocation, Ino, Lane, LockClass, LockKind, Operation, ROOT, Response, Time};
+use bftfs_proto::config::PIPELINE_BATCHES;
 use bftfs_proto::message::Answer;
+use bftfs_proto::types::SessionId;
 use bytes::Bytes;
 
-use super::script::{Actor, SECOND, Script, create, mkdir, mkdir_delegated, write};
+use super::administration::{revoke, set_client};
+use super::script::{
+    Actor, SECOND, Script, create, lock_all, mkdir, mkdir_delegated, read, resize, scatter, write,
+};
 
 fn rise(s: &mut Script) {
     for replica in s.open_replicas() {
@@ -72,4 +77,74 @@ pub(super) fn expired_sessions(s: &mut Script) {
         let answer = s.fast_read(who, &Bytes::new());
         s.expect(matches!(answer, Some(Answer::Result(_))) == has_record, &answer);
     }
+}
+
+/// The locks of a session that has expired come back, unless its client was revoked meanwhile.
+pub(super) fn expired_locks(s: &mut Script) {
+    rise(s);
+    for (name, is_revoked) in [("kept", false), ("void", true)] {
+        let who = s.open(2);
+        let ino = s.file(who, create(ROOT, name, 0o666));
+        s.succeed(who, [lock_all(ino, LockClass::Flock, LockKind::Write, 1)]);
+        s.idle(95, SECOND);
+        if is_revoked {
+            let admin = s.open(1);
+            s.succeed(admin, [revoke(2), set_client(2, Some(102), |_| {})]);
+            s.idle(PIPELINE_BATCHES, SECOND);
+        }
+        let (sessions, back) = (vec![SessionId(who.session)], s.open(2));
+        let found = s.call(back, Operation::ReclaimLocks { ino, sessions, is_custody: false });
+        s.expect(found == Ok(Response::Locked { any: !is_revoked }), &found);
+    }
+}
+
+/// Plays a part at level 5, and with `true` after the rise.
+fn before_and_after(s: &mut Script, part: impl Fn(&mut Script, Actor, &str, bool)) {
+    let who = s.open(2);
+    part(s, who, "before", false);
+    rise(s);
+    part(s, who, "after", true);
+}
+
+pub(super) fn truncations(s: &mut Script) {
+    before_and_after(s, |s, who, name, has_risen| {
+        for blocks_apart in [1, 3] {
+            let ino = s.file(who, create(ROOT, &format!("{name}{blocks_apart}"), 0o666));
+            let (apart, size) = (blocks_apart << 15, u64::from(blocks_apart) * (600 << 15));
+            s.succeed(who, [resize(ino, size), scatter(ino, 600, apart)]);
+            let found = s.call(who, resize(ino, size / 2 + 1));
+            let is_shorter = matches!(found, Ok(Response::Attributes(it)) if it.size < size);
+            s.expect(is_shorter == has_risen, &found);
+            s.succeed(who, [resize(ino, size / 2 + 1)]);
+        }
+    });
+}
+
+pub(super) fn allocations(s: &mut Script) {
+    before_and_after(s, |s, who, name, has_risen| {
+        let ino = s.file(who, create(ROOT, name, 0o666));
+        let allocate = |offset, length, how| Operation::Allocate { ino, offset, length, how };
+        let (reserve, zero) =
+            (Allocation::Reserve { keep_size: false }, Allocation::Zero { keep_size: false });
+        s.succeed(who, [write(ino, 40_000, 9), allocate(7, 70_000, reserve)]);
+        s.succeed(who, [allocate(40_005, 70_000, zero), read(ino, 39_990, 30)]);
+        s.refuse(who, ENOSPC, [allocate(0, 1 << 60, reserve)]);
+        let found = s.call(who, allocate(0, 1 << 20, Allocation::Reserve { keep_size: true }));
+        s.expect((found == Err(EOPNOTSUPP)) == has_risen, &found);
+        let found = s.call(who, allocate(0, 5 << 18, reserve));
+        s.expect(matches!(found, Ok(Response::Reached(_))) == has_risen, &found);
+    });
+}
+
+pub(super) fn open_rights(s: &mut Script) {
+    before_and_after(s, |s, who, name, has_risen| {
+        let ino = s.file(who, create(ROOT, name, 0o4700));
+        let uses = [write(ino, 0, 9), read(ino, 0, 9)];
+        if has_risen {
+            s.succeed(who.user(7), uses);
+        } else {
+            s.refuse(who.user(7), EACCES, uses);
+        }
+        s.refuse(who.user(7), EACCES, [resize(ino, 0)]);
+    });
 }

@@ -2,6 +2,7 @@
 //! replicas have it.
 
 use alloc::vec::Vec;
+use core::mem::discriminant;
 
 use bftfs_fs::internals::{affected_files, charge, needed};
 use bftfs_fs::{Call, Errno, Ino, Lane, Operation, Outcome, Response};
@@ -12,6 +13,7 @@ use super::cold::Way;
 use super::held::{Executed, Held};
 use super::log::{CALL_BYTES_MAX, Entry, NUMBERS, Prefix, size_in_log};
 use super::lost::is_durable;
+use super::route::rules::may_keep_rights;
 use super::waits::Waiting;
 use super::{Submission, WriteBehind};
 
@@ -31,7 +33,8 @@ fn ordered_with(held: &Held, operation: &mut Operation) -> Vec<Ino> {
 }
 
 impl WriteBehind {
-    /// Executes a change and logs it, once there is room for it.
+    /// Executes a change and logs it, once there is room for it. `call` is that of the submission,
+    /// or a write in place of an allocation.
     pub(super) fn change(
         &mut self,
         last: Ino,
@@ -42,6 +45,8 @@ impl WriteBehind {
         let Some(Way { widened, written }) = self.ages.way(self.now, held, &call.operation) else {
             return self.leave_to_replicas(last, submission);
         };
+        let stands_in = discriminant(&call.operation) != discriminant(&submission.call.operation);
+        let widened = widened.or_else(|| stands_in.then(|| call.operation.clone()));
         let widened =
             widened.map(|operation| Call { credentials: call.credentials.clone(), operation });
         let bytes = widened.as_ref().map_or(submission.bytes, Call::encoded_len);
@@ -68,6 +73,9 @@ impl WriteBehind {
             Executed::failed(Errno::ENOSPC)
         };
         match &outcome {
+            _ if may_keep_rights(held, &submission.call.operation, &outcome) => {
+                return self.leave_to_replicas(last, submission);
+            }
             Err(Errno::ENOSPC) if !self.log.is_empty() => return self.block(submission),
             Err(Errno::ENOSPC | Errno::EBUSY) => return self.leave_to_replicas(last, submission),
             Ok(Response::Attributes(made) | Response::Unnamed(made)) => {
@@ -81,11 +89,14 @@ impl WriteBehind {
             return Some(outcome);
         }
         let Submission { ticket, call, since, .. } = submission;
+        let executed = widened.as_ref().filter(|_| stands_in).unwrap_or(&call);
+        let rewritten = self.log.rewrites.count(&executed.operation, &outcome);
+        let outcome = if stands_in { Ok(Response::Done) } else { outcome };
         let entry = Entry {
             position,
             last,
             time,
-            rewritten: self.log.rewrites.count(&call.operation, &outcome),
+            rewritten,
             call,
             widened,
             bytes,

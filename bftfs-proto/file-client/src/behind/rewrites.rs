@@ -52,12 +52,8 @@ impl Rewrites {
             runs.iter().map(count).sum()
         } else if let Operation::Setattr { ino, set, .. } = *operation {
             set.size.map_or(0, |end| self.count_run((ino, size), end, 1))
-        } else if let Operation::Allocate {
-            ino,
-            offset,
-            length,
-            how: Allocation::Punch | Allocation::Zero { .. },
-        } = *operation
+        } else if let Operation::Allocate { ino, offset, length, how: Allocation::Punch } =
+            *operation
         {
             // The blocks in between are removed.
             let ends = [offset, offset + length];

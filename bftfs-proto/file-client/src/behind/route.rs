@@ -1,9 +1,11 @@
 //! Where an operation is executed: here, or at the replicas.
 
+pub(super) mod rules;
 #[cfg(test)]
 mod tests;
 
 use alloc::vec::Vec;
+use core::ops::ControlFlow::{Break, Continue};
 
 use bftfs_fs::internals::{encode_call, holds};
 use bftfs_fs::{
@@ -151,6 +153,11 @@ impl WriteBehind {
             self.wait_for(prefix, Waiting::Again(submission, files));
             return None;
         }
+        match rules::adapt(held, &mut call) {
+            Continue(()) => {}
+            Break(Some(errno)) => return Some(Err(errno)),
+            Break(None) => return self.leave_to_replicas(last, submission),
+        }
         let is_worth_copying = |of| {
             let bytes = held.absent.unasked_bytes(of, &ALL);
             self.credit.covers(bytes) || held.absent.is_marked(of) && bytes <= FILE_BYTES_MAX
@@ -171,6 +178,9 @@ impl WriteBehind {
                 None => self.change(last, submission, call),
             };
         };
+        if rules::may_keep_rights(held, &call.operation, &outcome) {
+            return self.leave_to_replicas(last, submission);
+        }
         self.status.local += 1;
         if let Ok(Response::Data(data)) = &outcome {
             let bytes = held.unread.min(data.len() as u64);

@@ -5,6 +5,7 @@ mod answers;
 mod deeds;
 mod flushes;
 mod large;
+mod level6;
 mod links;
 mod memory;
 mod old_trees;

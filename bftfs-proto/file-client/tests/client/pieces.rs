@@ -7,7 +7,7 @@ use bftfs_fs::{
 use bytes::Bytes;
 use fastrand::Rng;
 
-use crate::harness::{chmod, create, root, truncate, user, write};
+use crate::harness::{Host, chmod, create, root, truncate, user, write};
 use crate::rig::Rig;
 
 /// Reads through the first client, and compares that with what the replicas say.
@@ -61,6 +61,7 @@ fn cached_contents_are_what_the_replicas_would_answer() {
 #[test]
 fn users_and_ranges_share_one_copy_but_not_the_right_to_read() {
     let mut rig = Rig::caching();
+    rig.host = Host::new().at_level(5);
     let ino = rig.host.make(create(ROOT, "f", 0o640)).ino;
     rig.outside(write(ino, 0, vec![7; 10_000])).unwrap();
     let (member, other) = (user(1, 0, &[]), user(2, 10, &[]));

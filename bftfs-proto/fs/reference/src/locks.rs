@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bftfs_fs::{Errno, FileType, Ino, Lock, LockKind, Outcome, Response};
 
-use super::{File, Occasion, Reference, may, owner, readable, when};
+use super::{Occasion, Reference, readable, when};
 
 /// A session and the number of the owner in it.
 type Owner = (u64, u64);
@@ -118,12 +118,6 @@ impl Locks {
     }
 }
 
-fn usable(at: Occasion<'_>, file: &File) -> Result<(), Errno> {
-    readable(file)?;
-    let any = [1, 2, 4].into_iter().any(|mask| may(at.who, file, mask).is_ok());
-    when(Errno::EACCES, !owner(at.who, file) && !any)
-}
-
 impl Reference {
     pub(super) fn cancel_lock(&mut self, at: Occasion<'_>, ino: Ino, lock: &Lock) -> Outcome {
         when(Errno::EINVAL, lock.kind == LockKind::Unlock)?;
@@ -155,11 +149,6 @@ impl Reference {
         when(Errno::EISDIR, !unlock && file.stat.kind == FileType::Directory)?;
         when(Errno::EINVAL, !unlock && file.stat.kind != FileType::Regular)?;
         when(Errno::EINVAL, lock.start > lock.end || lock.end > i64::MAX as u64)?;
-        if !unlock {
-            usable(at, file)?;
-        }
-        let excludes = lock.kind == LockKind::Write;
-        when(Errno::EACCES, excludes && !owner(at.who, file) && may(at.who, file, 2).is_err())?;
         if unlock || self.locks.blockers(ino.0, me, lock).is_empty() {
             self.locks.forget(ino.0, me, lock);
             self.locks.take(ino.0, me, lock);
@@ -183,7 +172,6 @@ impl Reference {
         let file = self.file(ino)?;
         readable(file)?;
         when(Errno::EINVAL, lock.start > lock.end || lock.end > i64::MAX as u64)?;
-        usable(at, file)?;
         let mut found = self.locks.blockers(ino.0, me, lock);
         if lock.kind == LockKind::Unlock {
             let own = self.locks.held.get(&(ino.0, me)).map(|steps| list(me, steps));

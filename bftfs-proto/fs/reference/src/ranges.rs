@@ -4,15 +4,7 @@ use std::ops::Range;
 
 use bftfs_fs::{Allocation, COPY_BYTES_MAX, Errno, Ino, Outcome, Response, Sought, Touch};
 
-use super::{BLOCK, File, Occasion, Reference, may, owner, readable, strip_privileges, when};
-
-fn may_read(at: Occasion<'_>, file: &File) -> bool {
-    owner(at.who, file) || may(at.who, file, 4).is_ok() || may(at.who, file, 1).is_ok()
-}
-
-fn may_write(at: Occasion<'_>, file: &File) -> bool {
-    owner(at.who, file) || may(at.who, file, 2).is_ok()
-}
+use super::{BLOCK, File, Occasion, Reference, readable, strip_privileges, when};
 
 impl File {
     fn holds(&self, offset: u64) -> bool {
@@ -44,10 +36,9 @@ impl File {
 }
 
 impl Reference {
-    pub(crate) fn seek(&self, at: Occasion<'_>, ino: Ino, offset: u64, sought: Sought) -> Outcome {
+    pub(crate) fn seek(&self, ino: Ino, offset: u64, sought: Sought) -> Outcome {
         let file = self.file(ino)?;
         readable(file)?;
-        when(Errno::EACCES, !may_read(at, file) && !may_write(at, file))?;
         when(Errno::ENXIO, offset >= file.size)?;
         let found = match sought {
             Sought::Hole => (offset..).find(|offset| !file.holds(*offset)),
@@ -69,7 +60,6 @@ impl Reference {
     ) -> Outcome {
         let file = self.file(ino)?;
         readable(file)?;
-        when(Errno::EACCES, !may_write(at, file))?;
         when(Errno::EINVAL, length == 0)?;
         when(Errno::EFBIG, u128::from(offset) + u128::from(length) > i64::MAX as u128)?;
         let end = offset + length;
@@ -77,21 +67,34 @@ impl Reference {
         if !matches!(how, Allocation::Reserve { .. }) {
             self.may_erase(ino, &(offset..end))?;
         }
-        let extends = matches!(
-            how,
-            Allocation::Reserve { keep_size: false } | Allocation::Zero { keep_size: false }
-        );
-        let size = if extends { file.size.max(end) } else { file.size };
-        self.may_become(ino, size, file.held())?;
-        if how != Allocation::Punch {
-            let contents = file.held() - file.held_by_xattrs() as u64;
-            self.room(length.saturating_sub(contents), 0)?;
-        }
+        let (Allocation::Reserve { keep_size } | Allocation::Zero { keep_size }) = how else {
+            let file = self.at(ino.0);
+            file.erase(&(offset..end));
+            file.written_now(at);
+            return Ok(Response::Done);
+        };
+        when(Errno::EOPNOTSUPP, keep_size && end > file.size)?;
+        // Each block is stored from its start, and up to the end of the range.
+        let indexes = offset / BLOCK..end.div_ceil(BLOCK);
+        let wanted = |index: u64| (end - index * BLOCK).min(BLOCK);
+        let stored = file.blocks.range(indexes.clone());
+        let stored: u64 = stored.map(|(at, block)| wanted(*at).min(block.len() as u64)).sum();
+        let grown = end - indexes.start * BLOCK - stored;
+        self.may_become(ino, file.size.max(end), file.held() + grown)?;
+        self.room(grown, 0)?;
         let file = self.at(ino.0);
-        if !matches!(how, Allocation::Reserve { .. }) {
+        let lengths = indexes.map(|index| {
+            let length = usize::try_from(wanted(index)).unwrap();
+            (index, file.blocks.get(&index).map_or(length, |block| block.len().max(length)))
+        });
+        let lengths: Vec<_> = lengths.collect();
+        if matches!(how, Allocation::Zero { .. }) {
             file.erase(&(offset..end));
         }
-        file.size = size;
+        for (index, length) in lengths {
+            file.blocks.entry(index).or_default().resize(length, 0);
+        }
+        file.size = file.size.max(end);
         file.written_now(at);
         Ok(Response::Done)
     }
@@ -106,7 +109,6 @@ impl Reference {
     ) -> Outcome {
         let file = self.file(ino)?;
         readable(file)?;
-        when(Errno::EACCES, !may_write(at, file))?;
         let lengths: usize = runs.iter().map(|run| run.1 as usize).sum();
         let end = runs.iter().map(|run| u128::from(run.0) + u128::from(run.1)).sum::<u128>();
         let beyond = u128::from(offset) + end > u128::from(u64::MAX);
@@ -140,7 +142,6 @@ impl Reference {
         let (source, file) = (self.file(from)?, self.file(to)?);
         readable(source)?;
         readable(file)?;
-        when(Errno::EACCES, !may_read(at, source) || !may_write(at, file))?;
         let length = length.min(source.size.saturating_sub(offset));
         let overlap = offset < target.saturating_add(length) && target < offset + length;
         when(Errno::EINVAL, from == to && overlap)?;

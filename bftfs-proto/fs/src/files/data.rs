@@ -1,8 +1,9 @@
 //! Contents of regular files: write and truncate.
 
 use alloc::vec::Vec;
+use core::cmp::Ordering;
 
-use bftfs_state::TreeEntry;
+use bftfs_state::{Range, TreeEntry};
 use bytes::Bytes;
 
 use crate::attributes::Ino;
@@ -83,7 +84,7 @@ pub fn place_runs<'a>(
 }
 
 /// Writes into a block, which grows as far as that needs.
-fn overwrite(block: &mut Vec<u8>, start: usize, data: &[u8]) {
+pub(super) fn overwrite(block: &mut Vec<u8>, start: usize, data: &[u8]) {
     if block.len() < start {
         block.resize(start, 0);
     }
@@ -221,15 +222,25 @@ impl Writer<'_> {
     /// Changes the size of a file. New bytes are zeros.
     ///
     /// Removes as many blocks as an operation may. If more than that stay and more than that go,
-    /// the file keeps its size, with a hole where blocks were removed; the client repeats the
-    /// operation.
+    /// the file loses only its last blocks, and the client repeats the operation. Below level 6 and
+    /// in a log it keeps its size instead, with a hole where blocks were removed.
     pub(crate) fn cut(&mut self, ino: Ino, inode: &mut Inode, size: u64) {
         self.note_rewrite(ino, inode, size);
         if size < inode.size && inode.held > 0 {
+            let first = size.div_ceil(BLOCK_BYTES as u64);
+            if self.has_outside_logs(Feature::CutsFromEnd)
+                && self.has_many_from(inode, first)
+                && !self.can_move_below(ino, inode, first)
+            {
+                let tail = self.tail(inode, first);
+                self.remove_some_blocks(inode, tail, u64::MAX);
+                inode.size = tail * BLOCK_BYTES as u64;
+                return;
+            }
             let (index, end) = layout::place(size);
             let removed = self.shorten_block(inode.fork, index, end);
             self.resize_held(inode, 0, removed);
-            if !self.drop_blocks(ino, inode, size.div_ceil(BLOCK_BYTES as u64)) {
+            if !self.drop_blocks(ino, inode, first) {
                 return;
             }
         }
@@ -253,19 +264,49 @@ impl Writer<'_> {
         removed as u64
     }
 
-    /// Removes the blocks of a file from `first` on. False if some are left.
-    fn drop_blocks(&mut self, ino: Ino, inode: &mut Inode, first: u64) -> bool {
-        let (start, from) =
-            (layout::block_key(inode.fork, 0), layout::block_key(inode.fork, first));
-        let end = layout::block_key(inode.fork, u64::MAX);
-        let few = self.tree.range(&from, &end).nth(self.removals).is_none();
+    /// The blocks of a file from `first` on.
+    fn blocks_from(&self, inode: &Inode, first: u64) -> Range<'_> {
+        let [from, below] = [first, u64::MAX].map(|index| layout::block_key(inode.fork, index));
+        self.tree.range(&from, &below)
+    }
+
+    /// Whether these are more than this operation may remove.
+    fn has_many_from(&self, inode: &Inode, first: u64) -> bool {
+        self.blocks_from(inode, first).nth(self.removals).is_some()
+    }
+
+    /// Where the last blocks begin that this operation may remove. There are more from `first` on.
+    /// The tree is read only forwards, so a file with holes is bisected.
+    fn tail(&self, inode: &Inode, first: u64) -> u64 {
+        let (mut many, mut few) = (first, inode.size.div_ceil(BLOCK_BYTES as u64));
+        let mut guess = few.saturating_sub(self.removals as u64);
+        while many < guess && guess < few {
+            match self.blocks_from(inode, guess).take(self.removals + 1).count().cmp(&self.removals)
+            {
+                Ordering::Equal => return guess,
+                Ordering::Less => few = guess,
+                Ordering::Greater => many = guess,
+            }
+            guess = many.midpoint(few);
+        }
+        few
+    }
+
+    /// Whether the blocks below `first` can move to a new fork.
+    fn can_move_below(&self, ino: Ino, inode: &Inode, first: u64) -> bool {
+        let [start, below] = [0, first].map(|index| layout::block_key(inode.fork, index));
         let can_move =
             |(at, (_, block)): (_, (_, TreeEntry<'_>))| at < REMOVED_BLOCKS_MAX && !block.is_lost();
         // A snapshot would keep a copy of the moved blocks, and a payer's charge would miss that.
         let is_unpaid = first > 0
             && self.balance.is_some()
             && self.keeper_of(&layout::inode_key(ino)).is_some();
-        if !few && !is_unpaid && self.tree.range(&start, &from).enumerate().all(can_move) {
+        !is_unpaid && self.tree.range(&start, &below).enumerate().all(can_move)
+    }
+
+    /// Removes the blocks of a file from `first` on. False if some are left.
+    fn drop_blocks(&mut self, ino: Ino, inode: &mut Inode, first: u64) -> bool {
+        if self.has_many_from(inode, first) && self.can_move_below(ino, inode, first) {
             self.replace_fork(ino, inode, first);
             return true;
         }

@@ -3,12 +3,16 @@
 //! Replicas do not record open files, so they cannot know that a file was opened before its mode
 //! changed. As on NFS servers, the owner of a file may always read and write it when it is open,
 //! and a user who may execute a file may read it.
+//!
+//! From level 6, a client that could act as the owner or as root is trusted to have opened the
+//! file. It gains nothing by that, and the operation stays one of the real user.
 
 use crate::attributes::{FileType, Ino, SetTime};
 use crate::call::Credentials;
 use crate::errno::Errno;
 use crate::files::acl::AclKind;
 use crate::layout::{Inode, mark};
+use crate::level::{Feature, Levels, has};
 use crate::operation::{SetAttributes, access};
 use crate::state::Reader;
 
@@ -62,23 +66,37 @@ impl Reader<'_> {
         if self.grants(ino, inode, mask) { Ok(()) } else { Err(Errno::EACCES) }
     }
 
+    /// Whether the rights of the open still count, whatever the file permits now.
+    fn trusts_open(&self, inode: &Inode) -> bool {
+        let trusts = inode.kind == FileType::Regular
+            && (self.rule.may_be(0) || self.rule.may_be(inode.uid))
+            && has(self.tree, Feature::OpenRights);
+        if trusts {
+            // The answer is no older than the rise.
+            self.tree.uncounted(|| Levels::load(self.tree));
+        }
+        trusts
+    }
+
     /// read(2) of an open file.
     pub(crate) fn check_read_open(&self, ino: Ino, inode: &Inode) -> Result<(), Errno> {
         let granted = self.who.owns(inode)
             || self.grants(ino, inode, access::READ)
-            || (inode.kind == FileType::Regular && self.grants(ino, inode, access::EXECUTE));
+            || (inode.kind == FileType::Regular && self.grants(ino, inode, access::EXECUTE))
+            || self.trusts_open(inode);
         if granted { Ok(()) } else { Err(Errno::EACCES) }
     }
 
     /// write(2) to an open file.
     pub(crate) fn check_write_open(&self, ino: Ino, inode: &Inode) -> Result<(), Errno> {
-        if self.who.owns(inode) { Ok(()) } else { self.check(ino, inode, access::WRITE) }
+        let granted = self.may_change(ino, inode) || self.trusts_open(inode);
+        if granted { Ok(()) } else { Err(Errno::EACCES) }
     }
 
     /// Whether the caller owns the file or may write it. Such a caller may remove set-ID bits and
     /// capabilities.
     pub(crate) fn may_change(&self, ino: Ino, inode: &Inode) -> bool {
-        self.check_write_open(ino, inode).is_ok()
+        self.who.owns(inode) || self.grants(ino, inode, access::WRITE)
     }
 
     /// Checks permissions for chmod(2), chown(2), truncate(2) and utimensat(2).

@@ -86,9 +86,9 @@ impl SetAttributes {
 /// What fallocate(2) does with a range of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Allocation {
-    /// Leaves the contents unchanged. Fails if there is no room for the range, but reserves none.
+    /// Stores zeros in the holes of the range. Below level 6 and in a log, it only checks for room.
     Reserve {
-        /// Whether to keep the size if the range ends beyond it (`FALLOC_FL_KEEP_SIZE`).
+        /// Whether to keep the size (`FALLOC_FL_KEEP_SIZE`). No zeros can be stored beyond it.
         keep_size: bool,
     },
     /// Punches a hole (`FALLOC_FL_PUNCH_HOLE`). The size stays unchanged.

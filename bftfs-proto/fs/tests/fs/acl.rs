@@ -98,7 +98,7 @@ fn an_acl_grants_what_acl_5_says() {
 
 #[test]
 fn an_acl_holds_for_every_kind_of_call() {
-    let mut host = Host::new();
+    let mut host = Host::new().at_level(5);
     let (bob, eve) = (user(2, 20, &[]), user(3, 30, &[]));
     let dir = host.make(mkdir(ROOT, "d", 0o700)).ino;
     let file = host.make(create(dir, "f", 0o600)).ino;

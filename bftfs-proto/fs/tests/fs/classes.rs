@@ -82,7 +82,8 @@ fn a_flock_is_converted_as_on_linux_and_never_a_deadlock() {
 
 #[test]
 fn a_reader_may_take_an_exclusive_flock() {
-    let (mut host, ino) = host();
+    let mut host = Host::new().at_level(5);
+    let ino = host.make(create(ROOT, "f", 0o644)).ino;
     let mut take = |class| host.call(&user(7, 7, &[]), set(ino, whole(1, Write), class, false));
     assert_eq!([Any, Fcntl, Flock].map(&mut take), [Err(Errno::EACCES), Err(Errno::EACCES), HELD]);
 }

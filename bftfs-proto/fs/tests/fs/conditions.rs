@@ -47,8 +47,8 @@ fn the_change_has_its_own_user_and_the_rule_of_its_client() {
     let (ino, top) =
         (host.make(create(ROOT, "f", 0o644)).ino, host.make(mkdir(ROOT, "d", 0o777)).ino);
     let (since, client) = (host.now(), host.client);
-    let data = Call { credentials: user(7, 7, &[]), operation: write(ino, 0, "x") }.encode();
-    assert_eq!(host.order(Operation::IfUnchanged { since, data }), Err(Errno::EACCES));
+    let data = Call { credentials: user(7, 7, &[]), operation: chmod(ino, 0) }.encode();
+    assert_eq!(host.order(Operation::IfUnchanged { since, data }), Err(Errno::EPERM));
     for (rule, errno) in [
         (Rule { read_only: true, ..Rule::default() }, Errno::EROFS),
         (Rule { squash: Some((7, 7)), ..Rule::default() }, Errno::EACCES),

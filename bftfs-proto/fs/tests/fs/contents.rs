@@ -251,7 +251,7 @@ fn atime_moves_when_asked_for() {
 #[test]
 fn relative_atime_moves_once_after_a_change_and_once_a_day() {
     const HOUR: u64 = 3600 * 1_000_000_000;
-    let mut host = Host::new();
+    let mut host = Host::new().at_level(5);
     let ino = host.make(create(ROOT, "a", 0o644)).ino;
     let dir = host.make(mkdir(ROOT, "d", 0o755)).ino;
     let symlink = host.make(symlink(ROOT, "l", "a")).ino;

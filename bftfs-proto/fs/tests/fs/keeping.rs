@@ -182,7 +182,7 @@ fn a_big_file_cut_to_its_start_keeps_it() {
 
 #[test]
 fn truncating_a_big_file_in_the_middle_takes_several_operations() {
-    let mut host = Host::new();
+    let mut host = Host::new().at_level(5);
     let (ino, keys) = big(&mut host);
     for left in [744, 500] {
         let cut = host.make(truncate(ino, 500 << 15));
@@ -190,4 +190,25 @@ fn truncating_a_big_file_in_the_middle_takes_several_operations() {
         assert_eq!(host.read(ino, 499 << 15, 1), "x");
     }
     assert_eq!(host.getattr(ino).size, 500 << 15);
+}
+
+#[test]
+fn a_file_that_is_being_truncated_is_a_prefix_of_what_it_was() {
+    for stride in [1, 3, 1 << 37] {
+        let mut host = Host::new();
+        let ino = host.make(create(ROOT, "big", 0o644)).ino;
+        let place = |block: u64| (block * stride) << 15;
+        for block in 0..900 {
+            host.order(write(ino, place(block), "xy")).expect("written");
+        }
+        for left in [644, 388] {
+            let size = host.make(truncate(ino, place(300) + 1)).size;
+            assert!((place(left - 1) + 2..=place(left)).contains(&size), "{stride}: {size}");
+            for block in [300, 301, left - 1] {
+                assert_eq!(host.read(ino, place(block), 2), "xy");
+            }
+        }
+        assert_eq!(host.make(truncate(ino, place(300) + 1)).size, place(300) + 1);
+        assert_eq!(host.read(ino, place(300), 2), "x");
+    }
 }

@@ -367,7 +367,8 @@ fn locks_go_with_their_file() {
 
 #[test]
 fn locks_need_permission_to_use_the_file() {
-    let mut locks = Locks::new();
+    let mut host = Host::new().at_level(5);
+    let mut locks = Locks { ino: host.make(create(ROOT, "f", 0o644)).ino, host };
     let (ino, exclusive) = (locks.ino, lock(A, Write, 0, 0));
     let lock = Lock { kind: Read, ..exclusive };
     let set = Operation::SetLock { ino, lock, wait: false };

@@ -6,7 +6,7 @@ use bftfs_fs::{
 };
 
 use super::harness::{
-    Host, chmod, create, errno, mkdir, mknod, root, setattr, truncate, user, write,
+    Host, chmod, create, errno, give_back, mkdir, mknod, root, setattr, truncate, user, write,
 };
 
 const BLOCK: u64 = 32 << 10;
@@ -24,6 +24,20 @@ fn allocate(ino: Ino, offset: u64, length: u64, how: Allocation) -> Operation {
 
 fn copy((ino, offset): (Ino, u64), (target, target_offset): (Ino, u64), length: u64) -> Operation {
     Operation::Copy { ino, offset, target, target_offset, length, touch: Touch::Never }
+}
+
+fn small(bytes: u64) -> Host {
+    Host::with(FileSystem { root_mode: 0o777, ..FileSystem::new(bytes, 9) })
+}
+
+/// Allocates up to `end` as a mount does. Returns the number of operations.
+fn allocate_all(host: &mut Host, ino: Ino, (mut offset, end): (u64, u64), how: Allocation) -> u32 {
+    let mut operations = 1;
+    while let Response::Reached(at) = host.root(allocate(ino, offset, end - offset, how)).unwrap() {
+        assert!(offset < at && at < end);
+        (offset, operations) = (at, operations + 1);
+    }
+    operations
 }
 
 fn count(outcome: Outcome) -> u32 {
@@ -71,6 +85,9 @@ fn data_and_holes_are_found() {
     assert_eq!(errno(host.root(seek(ROOT, 0, Data))), Errno::EISDIR);
     let fifo = host.make(mknod(ROOT, "p", FileType::Fifo)).ino;
     assert_eq!(errno(host.root(seek(fifo, 0, Data))), Errno::EINVAL);
+    let mut host = host.at_level(5);
+    let ino = host.make(create(ROOT, "a", 0o644)).ino;
+    host.make(truncate(ino, 9));
     for (mode, allowed) in [(0o600, false), (0o604, true), (0o602, true)] {
         host.make(chmod(ino, mode));
         let found = host.call(&user(9, 9, &[]), seek(ino, 0, Hole));
@@ -94,8 +111,8 @@ fn a_search_for_a_hole_is_bounded_and_goes_on() {
 }
 
 #[test]
-fn an_allocation_grows_the_file_and_sets_nothing_aside() {
-    let mut host = Host::with(FileSystem { root_mode: 0o777, ..FileSystem::new(100_000, 9) });
+fn below_level_6_an_allocation_sets_nothing_aside() {
+    let mut host = small(100_000).at_level(5);
     let ino = file(&mut host, "a", b"data");
     let used = host.statistics().used_bytes;
     let keep = Allocation::Reserve { keep_size: true };
@@ -113,6 +130,55 @@ fn an_allocation_grows_the_file_and_sets_nothing_aside() {
         assert_eq!(errno(host.root(allocate(ROOT, 0, 1, how))), Errno::EISDIR);
     }
     assert_eq!(host.getattr(ino).size, 90_002, "refused whole");
+}
+
+#[test]
+fn an_allocation_holds_its_room() {
+    for (how, start) in [(RESERVE, b"data\0"), (ZERO, b"da\0\0\0")] {
+        let mut host = small(4 << 20);
+        let (ino, other) = (file(&mut host, "a", b"data"), file(&mut host, "b", b""));
+        host.make(write(ino, 5 * BLOCK + 7, "x"));
+        let end = (5 << 19) + 9;
+        assert_eq!(allocate_all(&mut host, ino, (2, end), how), 3);
+        assert_eq!((host.getattr(ino).size, host.read(ino, 0, 5)), (end, start[..].into()));
+        assert_eq!(host.read(ino, 5 * BLOCK + 7, 1) == "x", how == RESERVE);
+
+        let rest = (4 << 20) - host.statistics().used_bytes;
+        allocate_all(&mut host, other, (0, rest), RESERVE);
+        assert_eq!(errno(host.root(write(ino, end, "x"))), Errno::ENOSPC);
+        for (offset, length) in [(2, 1 << 20), (1 << 20, 1 << 20), (end - (1 << 20), 1 << 20)] {
+            host.make(write(ino, offset, vec![1; length]));
+        }
+        assert_eq!(allocate_all(&mut host, ino, (0, end), RESERVE), 1, "it has its room");
+    }
+}
+
+#[test]
+fn an_allocation_that_cannot_be_held_is_refused_whole() {
+    let mut host = small(8 << 20);
+    let ino = file(&mut host, "a", b"");
+    allocate_all(&mut host, ino, (0, 5 << 20), RESERVE);
+    let before = host.getattr(ino);
+    for how in [RESERVE, ZERO] {
+        for (offset, length) in [(5 << 20, 4 << 20), (0, 9 << 20), (0, MOST)] {
+            assert_eq!(errno(host.root(allocate(ino, offset, length, how))), Errno::ENOSPC);
+        }
+    }
+    for how in [Allocation::Reserve { keep_size: true }, Allocation::Zero { keep_size: true }] {
+        assert_eq!(errno(host.root(allocate(ino, 1, 5 << 20, how))), Errno::EOPNOTSUPP);
+    }
+    assert_eq!(host.getattr(ino), before);
+}
+
+#[test]
+fn an_allocation_in_a_log_stores_as_little_as_its_holder_did() {
+    let mut host = Host::new();
+    let top = host.delegate("held");
+    let ino = Ino(top.0 + 1);
+    let changes = [create(top, "a", 0o644), allocate(ino, 0, 5 << 20, RESERVE)];
+    assert_eq!(host.replay(&changes), Ok(0));
+    host.order(give_back(&[top])).expect("returned");
+    assert_eq!((host.getattr(ino).size, host.getattr(ino).blocks), (5 << 20, 0));
 }
 
 #[test]
@@ -173,7 +239,7 @@ fn a_big_hole_is_punched_bit_by_bit() {
     host.checked = true;
     let (end, mut from, mut steps) = (1000 * BLOCK, 1, Vec::new());
     loop {
-        match host.root(allocate(ino, from, end - from, ZERO)) {
+        match host.root(allocate(ino, from, end - from, Allocation::Punch)) {
             Ok(Response::Reached(reached)) => steps.push(reached / BLOCK),
             other => break assert_eq!(other, Ok(Response::Done)),
         }
@@ -183,7 +249,7 @@ fn a_big_hole_is_punched_bit_by_bit() {
     }
     assert_eq!(steps, [257, 513, 769]);
     assert_eq!(host.read(ino, 0, 5), &b"x\0\0\0\0"[..]);
-    assert_eq!((host.getattr(ino).size, host.getattr(ino).blocks), (end, 1));
+    assert_eq!((host.getattr(ino).size, host.getattr(ino).blocks), (end - BLOCK + 3, 1));
 }
 
 #[test]
@@ -192,7 +258,7 @@ fn a_zeroed_range_grows_the_file_unless_told_not_to() {
     let ino = file(&mut host, "a", b"0123456789");
     host.root(allocate(ino, 3, 4, ZERO)).expect("zeroed");
     assert_eq!(host.read(ino, 0, 20), &b"012\0\0\0\x00789"[..]);
-    host.root(allocate(ino, 8, 10, Allocation::Zero { keep_size: true })).expect("zeroed");
+    host.root(allocate(ino, 8, 2, Allocation::Zero { keep_size: true })).expect("zeroed");
     assert_eq!(host.read(ino, 0, 20), &b"012\0\0\0\x007\0\0"[..]);
     host.root(allocate(ino, 8, 4, ZERO)).expect("zeroed");
     assert_eq!(host.read(ino, 0, 20), &b"012\0\0\0\x007\0\0\0\0"[..]);
@@ -255,7 +321,7 @@ fn a_copy_within_a_file_does_not_overlap() {
 
 #[test]
 fn a_copy_needs_room_and_rights() {
-    let mut host = Host::with(FileSystem { root_mode: 0o777, ..FileSystem::new(100_000, 9) });
+    let mut host = small(100_000).at_level(5);
     let from = file(&mut host, "from", &[1; 60_000]);
     let to = file(&mut host, "to", &[2; 100]);
     assert_eq!(errno(host.root(copy((from, 0), (to, 0), 60_000))), Errno::ENOSPC);
@@ -313,7 +379,8 @@ fn programs_lose_their_rights_when_parts_change() {
             host.call(who, operation.clone()).expect("changed");
             assert_eq!(host.getattr(ino).mode, mode, "{operation:?}");
         }
-        host.make(chmod(ino, 0o644));
-        assert_eq!(errno(host.call(&alice, operation)), Errno::EACCES);
+        host.make(chmod(ino, 0o6755));
+        host.call(&alice, operation).expect("it was opened before");
+        assert_eq!(host.getattr(ino).mode, 0o755);
     }
 }

@@ -1,13 +1,13 @@
 //! Permissions.
 
 use bftfs_fs::{
-    Credentials, Errno, FileType, GROUPS_MAX, Ino, Operation, ROOT, RenameMode, Response,
-    SetAttributes, SetTime, Time, Touch,
+    Allocation, Credentials, Errno, FileType, GROUPS_MAX, IdRange, Ino, Lock, LockKind, Operation,
+    ROOT, RenameMode, Response, Rule, SetAttributes, SetTime, Sought, Time, Touch,
 };
 
 use super::harness::{
-    Host, attributes, chmod, chown, create, errno, link, lookup, mkdir, mknod, readdir, rename,
-    rmdir, root, setattr, truncate, unlink, user, write,
+    ADMIN, GUEST, Host, attributes, chmod, chown, create, errno, link, lookup, mkdir, mknod,
+    readdir, rename, rmdir, root, set_rule, setattr, truncate, unlink, user, write,
 };
 
 fn access(ino: Ino, mask: u8) -> Operation {
@@ -227,7 +227,7 @@ fn times_are_set_by_owners_and_touched_by_writers() {
 
 #[test]
 fn an_owner_may_use_what_is_open_whatever_the_mode() {
-    let mut host = Host::new();
+    let mut host = Host::new().at_level(5);
     let ino = owned(&mut host, "a", 0);
     let (alice, bob) = (user(1, 10, &[]), user(2, 20, &[]));
     attributes(host.call(&alice, write(ino, 0, "mine")));
@@ -245,6 +245,54 @@ fn an_owner_may_use_what_is_open_whatever_the_mode() {
     }
     host.make(chmod(ino, 0o001));
     assert!(host.call(&bob, read(ino)).is_ok(), "a file that may be executed may be read");
+}
+
+#[test]
+fn an_open_file_keeps_its_rights_if_its_client_may_be_the_owner_or_root() {
+    let ids = |ids: &[u32]| ids.iter().map(|&id| IdRange { first: id, last: id }).collect();
+    for (level, rule, keeps) in [
+        (5, Rule::default(), false),
+        (6, Rule::default(), true),
+        (6, Rule { uids: ids(&[0, 2]), ..Rule::default() }, true),
+        (6, Rule { uids: ids(&[1, 2]), ..Rule::default() }, true),
+        (6, Rule { uids: ids(&[2, 3]), ..Rule::default() }, false),
+        (6, Rule { uids: ids(&[0, 2]), squash: Some((7, 7)), ..Rule::default() }, false),
+    ] {
+        let (mut host, bob) = (Host::administered().at_level(level), user(2, 20, &[]));
+        let (ino, directory) = (owned(&mut host, "a", 0o600), host.make(mkdir(ROOT, "d", 0)).ino);
+        host.make(write(ino, 0, "contents"));
+        host.make(chmod(ino, 0o6710));
+        host.order_as(ADMIN, &set_rule(GUEST, rule.clone()));
+        host.client = GUEST;
+        let set = SetAttributes { size: Some(5), ..SetAttributes::default() };
+        let lock = Lock { start: 0, end: 0, kind: LockKind::Write, owner: 1, pid: 1 };
+        let (length, touch) = (1, Touch::Never);
+        for operation in [
+            Operation::Open { ino, mask: 4, truncate: false },
+            access(ino, 2),
+            setattr(ino, set),
+            Operation::Open { ino, mask: 0, truncate: true },
+            readdir(directory, 0, 4096),
+        ] {
+            assert_eq!(errno(host.call(&bob, operation)), Errno::EACCES, "{rule:?}");
+        }
+        assert_eq!(errno(host.call(&bob, chown(ino, None, None))), Errno::EPERM);
+        for operation in [
+            read(ino),
+            write(ino, 0, "x"),
+            Operation::WriteBack { ino, offset: 0, runs: vec![(0, 1)], data: "y".into() },
+            Operation::Setattr { ino, set, open: true },
+            Operation::Allocate { ino, offset: 0, length, how: Allocation::Punch },
+            Operation::Copy { ino, offset: 0, target: ino, target_offset: 2, length, touch },
+            Operation::Seek { ino, offset: 0, sought: Sought::Hole },
+            Operation::SetLock { ino, lock, wait: false },
+        ] {
+            let refusal = host.call(&bob, operation.clone()).err();
+            assert_eq!(refusal, (!keeps).then_some(Errno::EACCES), "{rule:?}: {operation:?}");
+        }
+        let mode = attributes(host.call(&bob, Operation::Getattr { ino })).mode;
+        assert_eq!(mode, if keeps { 0o710 } else { 0o6710 });
+    }
 }
 
 #[test]

@@ -134,7 +134,9 @@ fn a_late_update_of_atime_counts_only_if_the_file_has_not_changed() {
         let changed = attributes(rig.root(0, chmod(ino, 0o640)));
         let accessed = |seen: Attributes| Operation::Accessed { ino, ctime: Some(seen.ctime) };
         assert_eq!(rig.root(0, accessed(read)), Err(Errno::ESTALE));
-        assert_eq!(rig.run_as(0, &user(7, 7, &[]), accessed(changed)), Err(Errno::EACCES));
+        let directory = rig.ino(0, mkdir(top, &format!("in {}", parent.0), 0o700));
+        let listed = Operation::Accessed { ino: directory, ctime: None };
+        assert_eq!(rig.run_as(0, &user(7, 7, &[]), listed), Err(Errno::EACCES));
         assert_eq!(attributes(rig.root(0, Operation::Getattr { ino })), changed);
         let touched = attributes(rig.root(0, accessed(changed)));
         assert_eq!(attributes(rig.root(0, Operation::Getattr { ino })), touched);

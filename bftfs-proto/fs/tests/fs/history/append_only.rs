@@ -70,7 +70,7 @@ fn holes_are_bounded_however_they_are_made_and_the_log_goes_on() {
     host.refuses([
         truncate(ino, end + 1),
         write(ino, end + BLOCK, "x"),
-        Operation::Allocate { ino, offset: end, length: 1, how },
+        Operation::Allocate { ino, offset: end + BLOCK, length: 1, how },
         Operation::Copy { ino, offset: 0, target: ino, target_offset: end, length: 1, touch },
         link(unnamed, top, "next"),
     ]);
