@@ -66,9 +66,7 @@ fn programs_lose_their_rights_as_on_a_local_file_system(setting: Setting) {
     }
     for change in CHANGES.into_iter().chain([""]) {
         for (owner, mode) in [(1001, 0o755), (1001, 0o6755), (0, 0o777), (0, 0o6777), (0, 0o755)] {
-            let [mut expected, seen] = roots.map(|root| lose(root, owner, mode, change));
-            // Linux's FUSE removes the capability before it requests the change of the group.
-            expected.2 &= !(change.starts_with("chgrp") && mode & 0o002 != 0);
+            let [expected, seen] = roots.map(|root| lose(root, owner, mode, change));
             assert_eq!(expected, seen, "left: local; {change:?}, owner {owner}, mode {mode:o}");
         }
     }
