@@ -138,7 +138,6 @@ impl<'a> Run<'a> {
     /// no such kill for many rounds.
     fn kill_a_mount(&mut self) -> Result<()> {
         let round = Round::new(0, false);
-        round.prepare_top(&mut self.auditors)?;
         let nemesis = Nemesis::new(self.cluster, Micros::MAX, &[], &round);
         let kill = Step { pause_ms: 0, fault: Fault::Mount(0, Means::Kill), length_ms: 0 };
         let killed = nemesis.follow(&[kill]);

@@ -3,10 +3,11 @@
 //! ```text
 //! round-N/tree-N/     trees, each a new directory
 //! round-N/large-N/    large files, each in a new directory
-//! round-N/last-N/     a change just before its mount is killed, stopped or cut off
+//! round-N/last-N/     a change just before the confined mount is killed, stopped or cut off
 //! round-N/shared/     lists, registers, a database and trees that all mounts change
 //! round-N/NAME/       the same, changed by one mount and seldom read by others
 //! round-N-NAME/       a database of one mount, which another visits
+//! ../last-N-N/        a change just before such a fault of another mount
 //! ../retained/round-N a log that root attacks
 //! ../cases/round-N-N/ a file with a long grace, which may be held and erased
 //! ../receipts/        files whose grace runs out
@@ -28,6 +29,7 @@ use fastrand::Rng;
 use parking_lot::Mutex;
 
 use crate::agent::Agent;
+use crate::cluster::CONFINED;
 use crate::history::{Action, Kind, MOUNTS, Micros};
 use crate::plan::pick;
 pub(crate) use cases::GRACES;
@@ -113,7 +115,8 @@ impl Round {
     /// Makes the directories and databases, with an agent of each mount.
     pub(crate) fn prepare(&self, agents: &mut [Agent<'_>]) -> Result<()> {
         let first = self.number % MOUNTS.len();
-        self.prepare_top(agents)?;
+        // Only what a client makes in its root can be delegated, and only as a whole.
+        agents[CONFINED].call(Kind::Directory, &self.top(), Action::Make)?;
         for (mount, place) in [(first, SHARED)].into_iter().chain(MOUNTS.into_iter().enumerate()) {
             let agent = &mut agents[mount];
             agent.call(Kind::Directory, &self.place(place), Action::Make)?;

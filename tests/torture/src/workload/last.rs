@@ -1,5 +1,7 @@
 //! Changes in the last moments before a mount is killed, stopped or cut off, which other programs
-//! seldom make. Each is in a new directory, which is delegated.
+//! seldom make. Each is in a new directory in the root, which is delegated at once. One in the
+//! round's directory would only be delegated together with all that the others use. The confined
+//! mount has to make them there, and so tries changes without a delegation.
 
 use std::thread::{self, ScopedJoinHandle};
 use std::time::Duration;
@@ -31,12 +33,6 @@ pub(crate) struct Change<'a> {
 }
 
 impl Round {
-    /// Makes the round's directory, with an agent of each mount.
-    pub(crate) fn prepare_top(&self, agents: &mut [Agent<'_>]) -> Result<()> {
-        // By the mount that gets no delegations, so that those of its directories are separate.
-        agents[CONFINED].call(Kind::Directory, &self.top(), Action::Make).map(drop)
-    }
-
     /// Makes a change of every kind, all at once.
     pub(crate) fn change_last<'a>(
         &self,
@@ -44,14 +40,21 @@ impl Round {
         mount: usize,
     ) -> Result<Vec<Change<'a>>> {
         let make = |kind| {
-            let (mut agent, place) = (Agent::start(cluster, mount)?, format!("last-{}", self.id()));
-            let directory = self.place(&place);
+            let (mut agent, id) = (Agent::start(cluster, mount)?, self.id());
+            let directory = match mount {
+                CONFINED => self.place(&format!("last-{id}")),
+                _ => format!("../last-{}-{id}", self.number),
+            };
             let is_made = agent.call(Kind::Directory, &directory, Action::Make)?.succeeded();
             self.last.calls.lock().append(&mut agent.calls);
             if !is_made {
                 return Ok(None);
             }
-            let path = if kind == Kind::Names { directory } else { self.path(&place, kind) };
+            let path = if kind == Kind::Names {
+                directory
+            } else {
+                format!("{directory}/{kind:?}").to_lowercase()
+            };
             self.last.changed.lock().push((kind, path.clone()));
             let mut change = Change { agent, kind, path };
             self.change(&mut change).map(|()| Some(change))
@@ -81,10 +84,12 @@ impl Round {
     }
 
     pub(crate) fn audit_last(&self, agent: &mut Agent<'_>) -> Result<()> {
-        let changed = self.last.changed.lock();
-        changed
-            .iter()
-            .try_for_each(|(kind, path)| agent.insist(*kind, path, Action::Inspect).map(drop))
+        for (kind, path) in self.last.changed.lock().iter() {
+            if agent.mount != CONFINED || !path.starts_with("../") {
+                agent.insist(*kind, path, Action::Inspect)?;
+            }
+        }
+        Ok(())
     }
 
     fn change(&self, Change { agent, kind, path }: &mut Change<'_>) -> Result<()> {
