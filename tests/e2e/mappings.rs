@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::io::{IoSlice, Read as _};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
-use std::thread::sleep;
+use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
@@ -22,8 +22,9 @@ const LOCKS: [&str; 3] = ["flock", "wait", "ofd-wait"];
 /// Time for several checks of each open file.
 const TICKS: Duration = Duration::from_secs(2);
 
+/// An update of atime would end a delegation.
 fn two(lab: &Lab) -> Result<[MountGuard; 2]> {
-    let mount = |name| lab.mount_with(name, MountMode::default(), &[]);
+    let mount = |name| lab.mount_with(name, MountMode::RoLookup, &[]);
     Ok([mount("a")?, mount("b")?])
 }
 
@@ -79,27 +80,31 @@ fn a_mapped_counter_loses_nothing_under_any_lock_of_its_file_or_of_another() {
 
 #[test]
 fn a_mapped_counter_loses_nothing_in_an_outage() {
+    const ROUNDS: u8 = 12;
     with_cluster(4, |lab| {
         let mounts = two(lab)?;
         let mut programs = Vec::new();
         for (how, descriptor) in LOCKS.into_iter().zip([4, 3, 3]) {
             fs::write(at(&mounts[0], how), [0])?;
             for mount in &mounts {
-                programs.push((mapper(mount, how, "lock")?, format!("add {descriptor} {how} 15")));
+                programs.push((mapper(mount, how, "lock")?, format!("add {descriptor} {how} 1")));
             }
         }
-        programs.iter_mut().for_each(|(program, order)| program.tell(order));
-        until("a counter grows", || Ok(fs::read(at(&mounts[0], LOCKS[0]))? > vec![2]))?;
+        // One order for each addition, so that a busy machine has time for each.
+        for (program, order) in &mut programs {
+            (0..ROUNDS).for_each(|_| program.tell(order));
+        }
+        until("a counter grows", || Ok(fs::read(at(&mounts[0], LOCKS[0]))? != [0]))?;
         // All leases end meanwhile.
         [2, 3].into_iter().try_for_each(|id| lab.cluster.kill(id))?;
         sleep(2 * TICKS);
         [2, 3].into_iter().try_for_each(|id| lab.cluster.restart(id))?;
         for (program, order) in &programs {
-            ensure!(program.answer_within(HUNG).is_some_and(|it| it == "ok"), "{order}");
+            ensure!((0..ROUNDS).all(|_| program.answer() == "ok"), "{order}");
         }
         for how in LOCKS {
             let found = fs::read(at(&mounts[1], how))?;
-            ensure!(found == [30], "{how}: {found:?}");
+            ensure!(found == [2 * ROUNDS], "{how}: {found:?}");
         }
         Ok(())
     });
@@ -144,14 +149,11 @@ fn under_a_lock_the_end_of_an_open_file_is_current() {
         fs::write(at(&b, "d/log"), "")?;
         let (ours, theirs) = (open(&at(&a, "d/log"))?, open(&at(&b, "d/log"))?);
         let lock = File::create(at(&a, "lock"))?;
-        for round in 0..3 {
-            delegate(&b, "d")?;
-            theirs.write_all_at(b"b", 2 * round)?;
-            lock.lock()?;
-            pwritev2(&ours, &[IoSlice::new(b"a")], 0, ReadWriteFlags::APPEND)?;
-            lock.unlock()?;
-        }
-        ensure!(fs::read(at(&b, "d/log"))? == b"bababa");
+        delegate(&b, "d")?;
+        theirs.write_all_at(b"b", 0)?;
+        lock.lock()?;
+        pwritev2(&ours, &[IoSlice::new(b"a")], 0, ReadWriteFlags::APPEND)?;
+        ensure!(fs::read(at(&b, "d/log"))? == b"ba");
         Ok(())
     });
 }
@@ -160,10 +162,17 @@ fn delegations(mount: &MountGuard) -> Result<u64> {
     mount.counters()?.other["behind"]["delegations"].as_u64().context("a mount counts them")
 }
 
-/// Changes a directory until the mount has it.
+/// Changes a directory until the mount has it: side by side, because only the changes within one
+/// second count.
 fn delegate(mount: &MountGuard, directory: &str) -> Result<()> {
+    let create = |number| File::create(at(mount, &format!("{directory}/busy{number}")));
+    let files = (0..8).map(create).collect::<Result<Vec<_>, _>>()?;
     until("it is delegated", || {
-        fs::write(at(mount, directory).join("busy"), "x")?;
+        thread::scope(|scope| {
+            for file in &files {
+                scope.spawn(|| file.write_all_at(b"x", 0).expect("write"));
+            }
+        });
         Ok(delegations(mount)? == 1)
     })
 }

@@ -23,7 +23,7 @@ pub struct OpenHow {
     pub keeps_atime: bool,
     /// Whether reads and writes go through the kernel's page cache.
     pub uses_pages: bool,
-    /// Whether the kernel keeps the pages that it has of the file. A read into one may be under way.
+    /// Whether the kernel keeps its pages of the file. A read into one may be under way.
     pub keeps_pages: bool,
 }
 

@@ -77,8 +77,7 @@ impl Filesystem for Fuse {
 
     fn getattr(&self, request: &Request, ino: INodeNo, of: Option<FileHandle>, reply: ReplyAttr) {
         let request = &Asked::of(request, ino, of);
-        self.note_stat(ino);
-        let call = |asked| self.sparing_reads(self.attr(request, Kind::Getattr, asked, reply));
+        let call = |asked| self.stating(ino, self.attr(request, Kind::Getattr, asked, reply));
         // A read from the page cache asks for nothing else.
         if of.is_some_and(|handle| self.volume.has_unusable_pages(handle.0)) {
             return call(Instant::now()).finish(Err(Error::IO));
@@ -95,8 +94,7 @@ impl Filesystem for Fuse {
         reply: ReplyStatx,
     ) {
         let request = &Asked::of(request, ino, None);
-        self.note_stat(ino);
-        let call = |asked| self.sparing_reads(self.statx_of(request, asked, reply));
+        let call = |asked| self.stating(ino, self.statx_of(request, asked, reply));
         self.stat(process(request), ino, call);
     }
 

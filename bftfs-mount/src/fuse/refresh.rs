@@ -4,26 +4,30 @@
 //! opened again, and otherwise at the next tick.
 //!
 //! A check waits for the replicas and for locked pages. Those wait for reads and write-backs, and
-//! these for the replicas. None of that waits for a check: only locks and opens do, and the kernel
-//! holds no lock of a page or an inode for them. A recall is acknowledged at once.
+//! these for the replicas. None of that waits for a check: only locks, opens and stats do, for
+//! which the kernel neither locks a page nor holds write-backs up. No recall waits either.
 
 mod check;
 
+use std::cell::LazyCell;
 use std::collections::HashSet;
-use std::fs;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use std::{fs, io};
 
 use bftfs_fs::{Attributes, Ino, Lock, LockKind};
 use fuser::INodeNo;
 
 use super::{Fuse, Kernel};
 use crate::calls::{OpenHow, Requester, Volume};
-use crate::session::Completion;
+use crate::mount_table;
 use crate::session::refresh::{Demand, Refresh, Waiter};
+use crate::session::{Completion, Error};
 
 /// The time between two ticks. A check may be put off once, and takes some round trips.
 const TICK: Duration = Duration::from_millis(400);
+/// The time that a request may take from the kernel to the mount.
+const TRANSIT: Duration = Duration::from_millis(50);
 /// The most checks that one tick begins. Without a cache, every open file needs one.
 const CHECKS_MAX: usize = 256;
 /// A process with more descriptors counts as one that has all files open.
@@ -79,20 +83,32 @@ impl Refresher {
         asked.is_some_and(|asked| asked.elapsed() < TICK)
     }
 
+    /// Finishes `call` when a file is current.
+    fn finish_after_check<T: Send + 'static>(
+        self: &Arc<Self>,
+        file: Arc<Refresh>,
+        call: Completion<T>,
+        result: Result<T, Error>,
+    ) {
+        let waiter = Waiter::new(Completion::new(move |_| call.finish(result)));
+        if let Some(file) = self.doubtful(vec![file]).pop() {
+            self.check(file, Demand { waiters: vec![waiter], insists: true });
+        }
+    }
+
     /// Finishes the `call` of a process that has got a lock, when the files that this may guard are
     /// current: those with pages, and those that it has open. Only the latter are worth the end of
     /// another mount's delegation.
     fn grant(self: &Arc<Self>, locked: Ino, process: Requester, call: Completion<()>) {
         let files = self.doubtful(self.volume.mapped().refreshes());
-        let has_others = files.iter().any(|file| file.ino != locked);
-        let open = has_others.then(|| open_files(process)).flatten();
+        let others: HashSet<_> = files.iter().map(|it| it.ino).filter(|it| *it != locked).collect();
+        let open = open_among(&others, process).unwrap_or(others);
         if !files.is_empty() && call.set_interruptible(false) {
             self.volume.session().watch(process.pid, &call);
         }
         let waiter = Waiter::new(call);
         for file in files {
-            let insists =
-                file.ino == locked || open.as_ref().is_none_or(|it| it.contains(&file.ino));
+            let insists = file.ino == locked || open.contains(&file.ino);
             if insists || file.lock().may_have_pages() {
                 self.check(file, Demand { waiters: vec![Arc::clone(&waiter)], insists });
             }
@@ -100,22 +116,29 @@ impl Refresher {
     }
 }
 
-/// The inode numbers of the files that a process has open, on any file system. `None` if they are
-/// unknown. Unlike `/proc/PID/fd`, these files are read without a request to the mount.
-fn open_files(process: Requester) -> Option<HashSet<Ino>> {
-    let entries = fs::read_dir(format!("/proc/{}/fdinfo", process.pid)).ok()?;
-    let mut files = HashSet::new();
-    for (count, entry) in entries.enumerate() {
+/// Those of these files that a process may have open (`proc_pid_fdinfo(5)`). `None` if that is
+/// unknown. A stat in `/proc/PID/fd` would be a request to the mount itself.
+fn open_among(files: &HashSet<Ino>, process: Requester) -> Option<HashSet<Ino>> {
+    let mut open = HashSet::new();
+    if files.is_empty() {
+        return Some(open);
+    }
+    let mounts = LazyCell::new(|| mount_table::entries().unwrap_or_default());
+    let is_foreign = |id| mounts.iter().any(|it| it.id == id && !it.kind.starts_with(b"fuse"));
+    for (count, entry) in fs::read_dir(format!("/proc/{}/fdinfo", process.pid)).ok()?.enumerate() {
         let entry = entry.ok().filter(|_| count < DESCRIPTORS_MAX)?;
         let text = match fs::read(entry.path()) {
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             text => text.ok()?,
         };
         let text = String::from_utf8_lossy(&text);
-        let number = text.lines().find_map(|line| line.strip_prefix("ino:"))?;
-        files.insert(Ino(number.trim().parse().ok()?));
+        let number = |key| text.lines().find_map(|it| it.strip_prefix(key)?.trim().parse().ok());
+        let ino = Ino(number("ino:")?);
+        if files.contains(&ino) && !is_foreign(number("mnt_id:")?) {
+            open.insert(ino);
+        }
     }
-    Some(files)
+    Some(open)
 }
 
 impl Fuse {
@@ -147,12 +170,16 @@ impl Fuse {
             return call;
         }
         let refresher = Arc::clone(&self.refresher);
+        let before = self.volume.mapped().refresh(Ino(node.0));
         call.then(move |call, result| {
             let file = refresher.volume.mapped().refresh(Ino(node.0)).filter(|_| result.is_ok());
-            let waiter = Waiter::new(Completion::new(move |_| call.finish(result)));
-            for file in refresher.doubtful(file.into_iter().collect()) {
-                refresher.check(file, Demand { waiters: vec![Arc::clone(&waiter)], insists: true });
+            let Some(file) = file else { return call.finish(result) };
+            // A last close in between has made the mount forget these pages.
+            if !before.is_some_and(|before| Arc::ptr_eq(&before, &file)) {
+                let mut state = file.lock();
+                (state.has_pages, state.seen, state.watch) = (true, None, None);
             }
+            refresher.finish_after_check(file, call, result);
         })
     }
 
@@ -171,9 +198,28 @@ impl Fuse {
         })
     }
 
-    /// The kernel asks for the attributes of a file.
-    pub(super) fn note_stat(&self, node: INodeNo) {
-        self.volume.follow_kernel(node.0, |pages| pages.size.asked = Some(Instant::now()));
+    /// The same for a GETATTR. The kernel ignores its reply if a notification comes in between, so
+    /// a check then tells it the news. No check can tell it of a smaller size.
+    pub(super) fn stating(
+        &self,
+        node: INodeNo,
+        call: Completion<Attributes>,
+    ) -> Completion<Attributes> {
+        let Some(file) = self.volume.mapped().refresh(Ino(node.0)) else { return call };
+        let (refresher, asked) = (Arc::clone(&self.refresher), Instant::now());
+        self.volume.follow_kernel(node.0, |pages| pages.size.asked = Some(asked));
+        self.sparing_reads(call).then(move |call, result| {
+            let state = file.lock();
+            let is_crossed =
+                state.is_notifying || state.notified.is_some_and(|it| asked < it + TRANSIT);
+            drop(state);
+            let floor = is_crossed.then(|| refresher.volume.mapped().size(&file)).flatten();
+            if result.is_ok_and(|now| floor.is_some_and(|size| size.floor <= now.size)) {
+                refresher.finish_after_check(file, call, result);
+            } else {
+                call.finish(result);
+            }
+        })
     }
 
     /// The kernel fills pages. It drops the oldest if the mount cannot remember more.

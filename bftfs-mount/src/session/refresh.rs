@@ -58,6 +58,9 @@ pub(crate) struct State {
     pub(crate) claims: Vec<u64>,
     /// When the last check began.
     pub(crate) checked: Instant,
+    /// Whether the kernel is being notified, and when that last ended.
+    pub(crate) is_notifying: bool,
+    pub(crate) notified: Option<Instant>,
     is_dropping: bool,
     is_checking: bool,
     next: Demand,
@@ -89,6 +92,8 @@ impl Refresh {
             has_pages: false,
             claims: Vec::new(),
             checked: Instant::now(),
+            is_notifying: false,
+            notified: None,
             is_dropping: false,
             is_checking: false,
             next: Demand::default(),

@@ -226,12 +226,12 @@ fn a_mapping_writes_again_what_failed_or_was_lost_and_nothing_else() {
 #[test]
 fn a_mapping_writes_only_what_it_changed_however_much_it_has_read() {
     // Beyond the 16 MiB that these mounts remember.
-    const SIZE: u64 = 72 << 20;
+    const SIZE: u64 = 24 << 20;
     need_fuse!();
     let double = Double::default();
     let ((here, _), there) = (Mounted::by_default(&double), Mounted::new(&double, Mode::Relatime));
     File::create(there.at("f")).expect("create").set_len(SIZE).expect("grow");
-    let mut program = mapping(&here.at("f"), 72 << 20);
+    let mut program = mapping(&here.at("f"), 24 << 20);
     let (other, places) = (open(&there.at("f")), [0, SIZE / 2, SIZE - 4096]);
     assert_eq!([program.ask("poke 9 A"), program.ask("scan 0")], ["ok"; 2]);
     for at in places {

@@ -2,7 +2,7 @@
 //! the kernel remembers.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{Read, Seek, Write};
+use std::io::{Read, Write};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 
@@ -10,6 +10,7 @@ use bftfs_mount::session::Mode;
 use rustix::io::{Errno, ReadWriteFlags};
 
 use crate::double::Double;
+use crate::kernel::eventually;
 use crate::locker::Locker;
 use crate::mounted::{Mounted, need_fuse};
 use crate::setting::{Setting, in_every_setting};
@@ -18,8 +19,8 @@ in_every_setting! {
     a_mapping_does_not_overwrite_bytes_that_others_wrote,
     every_byte_has_the_value_of_its_only_writer,
     times_and_modes_set_after_a_mapped_write_stay,
-    sendfile_from_an_open_file_sends_what_the_kernel_last_saw,
-    the_kernel_uses_the_end_of_file_that_it_last_saw,
+    sendfile_is_current_after_a_stat_or_a_lock_and_soon_without,
+    the_end_of_an_open_file_is_current_after_a_stat_or_a_lock,
 }
 
 fn append(path: &Path, data: &[u8]) {
@@ -175,7 +176,7 @@ fn send(file: &File) -> Vec<u8> {
     sent
 }
 
-fn sendfile_from_an_open_file_sends_what_the_kernel_last_saw(setting: Setting) {
+fn sendfile_is_current_after_a_stat_or_a_lock_and_soon_without(setting: Setting) {
     for mode in setting.modes() {
         let double = setting.double();
         let (here, there) = (Mounted::new(&double, mode), Mounted::new(&double, mode));
@@ -183,44 +184,44 @@ fn sendfile_from_an_open_file_sends_what_the_kernel_last_saw(setting: Setting) {
         let file = File::open(here.at("f")).expect("open");
         assert_eq!(send(&file), b"first");
         for new in ["FIRST", "longer than before", "cut"] {
-            let before = send(&file);
             fs::write(there.at("f"), new).expect("write");
-            assert_eq!(
-                send(&file),
-                before,
-                "{mode}: as now; coherent caches will send the new contents"
-            );
             file.metadata().expect("fstat");
             assert_eq!(send(&file), new.as_bytes(), "{mode}: after fstat");
         }
+        for new in ["CUT", "longer again", "few"] {
+            fs::write(there.at("f"), new).expect("write");
+            file.lock_shared().and_then(|()| file.unlock()).expect("flock");
+            assert_eq!(send(&file), new.as_bytes(), "{mode}: after a lock");
+        }
+        write_at(&there.at("f"), b"the last", 0);
+        eventually("sendfile sends the new contents", || send(&file) == b"the last");
     }
 }
 
-fn the_kernel_uses_the_end_of_file_that_it_last_saw(setting: Setting) {
+fn the_end_of_an_open_file_is_current_after_a_stat_or_a_lock(setting: Setting) {
     let double = setting.double();
     let (here, there) =
         (Mounted::new(&double, Mode::Relatime), Mounted::new(&double, Mode::Relatime));
-    // This is the present behaviour. Coherent caches will notify the kernel.
     fs::write(here.at("f"), b"").expect("write");
     let mut file = OpenOptions::new().append(true).open(here.at("f")).expect("open");
     file.write_all(&[1; 10]).expect("append");
     append(&there.at("f"), &[2; 100]);
     file.write_all(&[3; 10]).expect("append");
-    assert_eq!(file.stream_position().expect("lseek"), 20, "the appended data ends at 120");
     assert_eq!(fs::metadata(there.at("f")).expect("stat").len(), 120, "nothing is overwritten");
 
     fs::write(here.at("read"), b"").expect("write");
     let mut program = Locker::with(&here.at("read"));
     append(&there.at("read"), b"text");
-    let first = if setting == Setting::PageCache { "ok 4" } else { "ok 0" };
-    assert_eq!(program.ask("aio-read 3 0 10"), first);
     assert_eq!(program.ask("fstat 3"), "ok 4");
     assert_eq!(program.ask("aio-read 3 0 10"), "ok 4");
+    append(&there.at("read"), b"more");
+    assert_eq!(["set 3 r 0 1", "aio-read 3 0 10"].map(|it| program.ask(it)), ["ok", "ok 8"]);
 
     fs::write(here.at("flag"), b"").expect("write");
     let file = OpenOptions::new().write(true).open(here.at("flag")).expect("open");
     append(&there.at("flag"), b"their text");
+    file.lock().expect("flock");
     let text = [std::io::IoSlice::new(b"our")];
     rustix::io::pwritev2(&file, &text, 0, ReadWriteFlags::APPEND).expect("RWF_APPEND");
-    assert_eq!(fs::read(there.at("flag")).expect("read"), b"ourir text", "O_APPEND would append");
+    assert_eq!(fs::read(there.at("flag")).expect("read"), b"their textour");
 }

@@ -138,25 +138,35 @@ impl Check {
         drop(state);
         // From attributes, the kernel learns of all changes but those that keep the mtime.
         let is_evident = then.zip(now).is_some_and(|(a, b)| !drops || a.mtime != b.mtime);
-        if self.demand.waiters.is_empty() && is_evident && self.refresher.is_asked_for(&self.file) {
+        let may_wait = is_evident && self.demand.waiters.is_empty();
+        let is_put_off = move |check: &Self| may_wait && check.refresher.is_asked_for(&check.file);
+        if is_put_off(&self) {
             return;
         }
-        self.refresher.kernel.clone().aside(move |_| self.notify(found, drops));
+        self.refresher.kernel.clone().aside(move |kernel| {
+            let mapped = self.refresher.volume.mapped();
+            if mapped.is_mapped(self.file.ino) {
+                mapped.reads.wait();
+            }
+            // Either this finds a request for attributes, or that finds the notification.
+            self.file.lock().is_notifying = true;
+            let notifies = !is_put_off(&self) && !kernel.last_pages.is_ending();
+            if notifies {
+                self.notify(found, drops);
+            }
+            let mut state = self.file.lock();
+            state.is_notifying = false;
+            state.notified = notifies.then(Instant::now).or(state.notified);
+            drop(state);
+            drop(self);
+        });
     }
 
     /// Blocks while pages are locked.
     fn notify(&self, found: Found, drops: bool) {
-        let Refresher { volume, kernel } = &*self.refresher;
-        let (ino, node) = (self.file.ino, INodeNo(self.file.ino.0));
-        if volume.mapped().is_mapped(ino) {
-            volume.mapped().reads.wait();
-        }
-        if kernel.last_pages.is_ending() {
-            return;
-        }
         if drops {
             self.file.lock().begin_drop();
-            let is_dropped = kernel.drop_now(node, (0, 0));
+            let is_dropped = self.refresher.kernel.drop_now(INodeNo(self.file.ino.0), (0, 0));
             self.file.lock().end_drop(is_dropped);
             if !is_dropped {
                 return;
