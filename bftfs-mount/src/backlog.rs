@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use bftfs_fs::{Ino, RETURN_NANOS_MAX, WANTED_NANOS_MAX};
 
-use crate::fuse::Extent;
+use crate::fuse::{Extent, PageSink};
 use crate::rescue::{RescueStatus, Rescuer};
 use crate::session::Connection;
 
@@ -27,6 +27,12 @@ pub(crate) struct Backlog {
     pub(crate) patience: Duration,
 }
 
+impl PageSink for Backlog {
+    fn lose_pages(&self, extents: Vec<Extent>) {
+        self.rescuer.save_pages(extents);
+    }
+}
+
 impl Backlog {
     /// The backlog of a mount whose requests have this `timeout`.
     pub(crate) fn new(connection: Connection, rescuer: Rescuer, timeout: Option<Duration>) -> Self {
@@ -42,11 +48,6 @@ impl Backlog {
 
     fn unsent_bytes(&self) -> u64 {
         self.connection.status().unsent_bytes
-    }
-
-    /// Counts these pages as lost, and has them saved.
-    pub(crate) fn lose_pages(&self, extents: Vec<Extent>) {
-        self.rescuer.save_pages(extents);
     }
 
     /// Waits until each change so far is at the replicas or lost. Every [`TICK`], `goes_on` is told

@@ -18,7 +18,9 @@ mod kernel;
 mod last_pages;
 mod locks;
 mod page_cache;
+mod read_replies;
 mod refresh;
+mod relatives;
 mod replies;
 mod revalidation;
 mod submounts;
@@ -36,12 +38,13 @@ use crate::calls::{Policy, Volume};
 use crate::stats::Stats;
 
 pub(crate) use kernel::Kernel;
-pub(crate) use last_pages::Extent;
+pub(crate) use last_pages::{Extent, PageSink};
 pub(crate) use page_cache::NEEDS_PAGE_CACHE;
 
 use indexes::Indexes;
 use interrupts::Interrupts;
 use page_cache::PageCache;
+use read_replies::ReadReplies;
 use refresh::Refresher;
 use unlocks::Unlocks;
 
@@ -79,6 +82,7 @@ pub struct Fuse {
     kernel: Kernel,
     refresher: Arc<Refresher>,
     unlocks: Unlocks,
+    read_replies: ReadReplies,
     interrupts: Interrupts,
     page_cache: PageCache,
     indexes: Indexes,
@@ -107,6 +111,7 @@ impl Fuse {
             stats,
             kernel,
             unlocks: Unlocks::default(),
+            read_replies: ReadReplies::default(),
             interrupts,
             page_cache,
             indexes,

@@ -350,7 +350,7 @@ impl Mount {
         }
         ending.send();
         self.close();
-        self.backlog.lose_pages(mappings.unwritten());
+        self.backlog.rescuer.save_pages(mappings.unwritten());
         ending.save();
         let lost = |loss| anyhow!("the mount on {} has {loss}", self.mountpoint.display());
         ending.finish().map(lost).map_or(Ok(()), Err).or_status(EXIT_LOST)

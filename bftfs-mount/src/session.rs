@@ -40,7 +40,6 @@ pub use gate::BYTES_MAX;
 pub use interrupt::Interrupt;
 pub use mode::Mode;
 
-use crate::backlog::NO_FILE;
 use drain::Drain;
 use gate::Gate;
 use timer::Timer;
@@ -175,11 +174,11 @@ impl Session {
         self.connection.start((asked, self.policy), move |result| next(wire::answer(result)))
     }
 
-    /// Finishes `call` once the replicas have all that was acknowledged (syncfs(2)). Earlier losses
-    /// stay to be told through their files, because sync(2) discards errors.
+    /// Finishes `call` once the replicas have all that was acknowledged (syncfs(2)). It names no
+    /// file, so that earlier losses stay to be told: sync(2) discards errors.
     pub(crate) fn sync_all(&self, call: Completion<()>) {
         let caller = call.watched();
-        let ticket = self.connection.flush(NO_FILE, move |it| call.finish(wire::answer(it)));
+        let ticket = self.connection.flush(Ino(0), move |it| call.finish(wire::answer(it)));
         if caller.upgrade().is_some_and(|caller| !caller.sent(ticket)) {
             self.connection.withdraw(ticket);
         }

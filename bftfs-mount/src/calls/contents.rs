@@ -48,14 +48,11 @@ impl Volume {
         let read = FileCall::Read { open: file.open, offset, length, touch };
         let volume = how.is_for_pages.then(|| self.clone());
         volume.iter().for_each(|volume| volume.mapped().fills_pages(ino));
-        let is_at_risk = !how.is_for_pages && self.mapped().has_pages();
-        let under_way = is_at_risk.then(|| self.mapped().reads.begin());
         self.session().start(read, call, move |call, answer: Result<Bytes, Error>| {
             if let (Some(volume), Ok(data)) = (volume, &answer) {
                 volume.mapped().hold_pages(ino, (offset, length as usize), data, true);
             }
             call.finish(answer);
-            drop(under_way);
         });
     }
 

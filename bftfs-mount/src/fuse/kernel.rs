@@ -73,13 +73,18 @@ impl Kernel {
         self.notify(ino, "raise its size", |it| it.store(ino, offset, &[byte]))
     }
 
+    /// The calling thread is about to wait in the kernel for this mount, beyond any signal.
+    pub(super) fn post_sentinel(&self) {
+        self.sentinel.get().inspect(|sentinel| sentinel.post());
+    }
+
     fn notify(
         &self,
         ino: INodeNo,
         task: &str,
         send: impl FnOnce(&Notifier) -> io::Result<()>,
     ) -> bool {
-        self.sentinel.get().inspect(|sentinel| sentinel.post());
+        self.post_sentinel();
         let sent = self.mount.get().map(|(_, notifier)| send(notifier));
         if let Some(Err(error)) = &sent {
             warn!("inode {ino:?}: the kernel does not {task}: {error}");

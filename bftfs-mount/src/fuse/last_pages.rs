@@ -5,13 +5,13 @@
 //! kept here, and they fail at once, because no msync may take them for written.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::fmt;
 use std::sync::{Arc, OnceLock};
 
 use bftfs_fs::Ino;
 use parking_lot::Mutex;
 
 use super::WRITE_BYTES_MAX;
-use crate::backlog::Backlog;
 
 /// Adjacent pages of a file, as the kernel wrote them back.
 #[derive(Clone, Debug)]
@@ -35,6 +35,12 @@ impl Extent {
     }
 }
 
+/// Where lost pages go.
+pub(crate) trait PageSink: fmt::Debug + Send + Sync + 'static {
+    /// Counts these pages as lost, and has them saved.
+    fn lose_pages(&self, extents: Vec<Extent>);
+}
+
 /// What the kernel has written back and the mount has not written. Clones share everything.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LastPages {
@@ -47,7 +53,7 @@ struct State {
     /// Set by the first signal.
     signalled: Arc<OnceLock<()>>,
     /// Takes the pages that are refused before that.
-    backlog: Option<Arc<Backlog>>,
+    backlog: Option<Arc<dyn PageSink>>,
     last_ticket: u64,
     /// Write-backs from before the end that are under way, or have failed since it was asked for.
     started: BTreeMap<u64, Extent>,
@@ -61,7 +67,7 @@ impl LastPages {
     }
 
     /// Until then, they are lost to `backlog`.
-    pub(crate) fn save_with(&self, backlog: Arc<Backlog>) {
+    pub(crate) fn save_with(&self, backlog: Arc<impl PageSink>) {
         self.state.lock().backlog = Some(backlog);
     }
 

@@ -10,7 +10,8 @@
 mod check;
 
 use std::cell::LazyCell;
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{fs, io};
@@ -100,32 +101,61 @@ impl Refresher {
     /// current: those with pages, and those that it has open. Only the latter are worth the end of
     /// another mount's delegation.
     fn grant(self: &Arc<Self>, locked: Ino, process: Requester, call: Completion<()>) {
-        let files = self.doubtful(self.volume.mapped().refreshes());
-        let others: HashSet<_> = files.iter().map(|it| it.ino).filter(|it| *it != locked).collect();
-        let open = open_among(&others, process).unwrap_or(others);
-        if !files.is_empty() && call.set_interruptible(false) {
+        let all = self.volume.mapped().refreshes();
+        let files = self.doubtful(all.clone());
+        if files.is_empty() && !all.iter().any(|file| file.lock().has_shrunk) {
+            return call.finish(Ok(()));
+        }
+        if call.set_interruptible(false) {
             self.volume.session().watch(process.pid, &call);
         }
-        let waiter = Waiter::new(call);
-        for file in files {
-            let insists = file.ino == locked || open.contains(&file.ino);
-            if insists || file.lock().may_have_pages() {
-                self.check(file, Demand { waiters: vec![Arc::clone(&waiter)], insists });
+        let others: HashSet<_> = files.iter().map(|it| it.ino).filter(|it| *it != locked).collect();
+        let this = Arc::clone(self);
+        let waiter = Waiter::new(Completion::new(move |_| this.shrink(&all, process, call)));
+        let this = Arc::clone(self);
+        let check = move |open: &HashSet<Ino>| {
+            for file in files {
+                let insists = file.ino == locked || open.contains(&file.ino);
+                if insists || file.lock().may_have_pages() {
+                    this.check(file, Demand { waiters: vec![Arc::clone(&waiter)], insists });
+                }
             }
+        };
+        if others.is_empty() {
+            return check(&others);
         }
+        self.kernel.aside(move |_| {
+            let open = descriptors(&others, process).map(|it| it.into_keys().collect());
+            check(&open.unwrap_or(others));
+        });
+    }
+
+    /// Finishes `call` when the kernel knows the size of the files of a process that have shrunk.
+    /// Only a stat lowers it, and only that process's descriptor is sure to lead to the file.
+    fn shrink(&self, files: &[Arc<Refresh>], process: Requester, call: Completion<()>) {
+        let shrunk: HashSet<_> =
+            files.iter().filter(|it| it.lock().has_shrunk).map(|it| it.ino).collect();
+        if shrunk.is_empty() || self.kernel.last_pages.is_ending() {
+            return call.finish(Ok(()));
+        }
+        let waiter = Waiter::new(call);
+        self.kernel.aside(move |kernel| {
+            for descriptor in descriptors(&shrunk, process).unwrap_or_default().into_values() {
+                kernel.post_sentinel();
+                let _seen = fs::metadata(descriptor);
+            }
+            drop(waiter);
+        });
     }
 }
 
-/// Those of these files that a process may have open (`proc_pid_fdinfo(5)`). `None` if that is
-/// unknown. A stat in `/proc/PID/fd` would be a request to the mount itself.
-fn open_among(files: &HashSet<Ino>, process: Requester) -> Option<HashSet<Ino>> {
-    let mut open = HashSet::new();
-    if files.is_empty() {
-        return Some(open);
-    }
+/// A path to each of these files that a process may have open (`proc_pid_fdinfo(5)`). `None` if
+/// they are unknown. It may wait for a page of the mount, as for the buffer of an `epoll_wait`.
+fn descriptors(files: &HashSet<Ino>, process: Requester) -> Option<HashMap<Ino, PathBuf>> {
+    let (mut open, folder) = (HashMap::new(), PathBuf::from(format!("/proc/{}", process.pid)));
     let mounts = LazyCell::new(|| mount_table::entries().unwrap_or_default());
     let is_foreign = |id| mounts.iter().any(|it| it.id == id && !it.kind.starts_with(b"fuse"));
-    for (count, entry) in fs::read_dir(format!("/proc/{}/fdinfo", process.pid)).ok()?.enumerate() {
+    for (count, entry) in fs::read_dir(folder.join("fdinfo")).ok()?.enumerate() {
         let entry = entry.ok().filter(|_| count < DESCRIPTORS_MAX)?;
         let text = match fs::read(entry.path()) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
@@ -135,7 +165,7 @@ fn open_among(files: &HashSet<Ino>, process: Requester) -> Option<HashSet<Ino>> 
         let number = |key| text.lines().find_map(|it| it.strip_prefix(key)?.trim().parse().ok());
         let ino = Ino(number("ino:")?);
         if files.contains(&ino) && !is_foreign(number("mnt_id:")?) {
-            open.insert(ino);
+            open.insert(ino, folder.join("fd").join(entry.file_name()));
         }
     }
     Some(open)
@@ -209,9 +239,10 @@ impl Fuse {
         let (refresher, asked) = (Arc::clone(&self.refresher), Instant::now());
         self.volume.follow_kernel(node.0, |pages| pages.size.asked = Some(asked));
         self.sparing_reads(call).then(move |call, result| {
-            let state = file.lock();
+            let mut state = file.lock();
             let is_crossed =
                 state.is_notifying || state.notified.is_some_and(|it| asked < it + TRANSIT);
+            state.has_shrunk &= is_crossed || result.is_err();
             drop(state);
             let floor = is_crossed.then(|| refresher.volume.mapped().size(&file)).flatten();
             if result.is_ok_and(|now| floor.is_some_and(|size| size.floor <= now.size)) {

@@ -291,7 +291,7 @@ impl Fuse {
         let how = ReadHow { is_for_pages, keeps_atime: convert::keeps_atime(flags) };
         let (cache, ino) = (self.volume.attribute_cache(), Ino(node.0));
         let call =
-            self.heeding_unseen(request, !is_for_pages, self.data(request, Kind::Read, reply));
+            self.heeding_unseen(request, !is_for_pages, self.reading(request, is_for_pages, reply));
         if !is_for_pages && !convert::is_direct(flags) {
             if let Some(contents) = cache.contents(ino) {
                 return call.finish(Ok(part(&contents, offset, length)));

@@ -1,10 +1,9 @@
-//! Writes back a process's shared mappings before it gives up an exclusive lock (decision 0066).
+//! Writes back shared mappings before an exclusive lock ends (decision 0066).
 //!
 //! On a local disk, the next holder sees what was stored under a lock without an msync. The kernel
-//! writes pages back for the mount only by dropping them.
+//! writes pages back for the mount only by dropping them, so those of unrelated processes stay.
 
-use std::collections::{HashMap, HashSet};
-use std::fs;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use bftfs_fs::{Ino, Lock, LockKind};
@@ -12,6 +11,7 @@ use fuser::{FileHandle, INodeNo};
 use parking_lot::Mutex;
 
 use super::Fuse;
+use super::relatives::Lineage;
 use crate::calls::Volume;
 use crate::session::Completion;
 use crate::session::timer::Action;
@@ -35,12 +35,6 @@ struct Holder {
     handle: FileHandle,
     owner: u64,
     pid: u32,
-}
-
-/// The processes whose mappings are written back.
-enum Whose {
-    All,
-    Of(Vec<u32>),
 }
 
 impl Unlocks {
@@ -81,23 +75,6 @@ fn is_claimed(volume: &Volume, ino: Ino) -> bool {
     volume.mapped().refresh(ino).is_some_and(|file| !file.lock().claims.is_empty())
 }
 
-/// The inode numbers of the files that some processes can change through mappings, on any file
-/// system (`proc_pid_maps(5)`). `None` if they are unknown. It may wait for a page fault.
-fn writable_mappings(mut pids: Vec<u32>) -> Option<HashSet<Ino>> {
-    pids.dedup();
-    let mut files = HashSet::new();
-    for pid in pids {
-        let maps = fs::read(format!("/proc/{pid}/maps")).ok()?;
-        for line in String::from_utf8_lossy(&maps).lines() {
-            let mut fields = line.split_ascii_whitespace();
-            if matches!(fields.nth(1).map(str::as_bytes), Some([_, b'w', _, b's'])) {
-                files.insert(Ino(fields.nth(2)?.parse().ok()?));
-            }
-        }
-    }
-    Some(files)
-}
-
 impl Fuse {
     /// A call that sets this lock.
     pub(super) fn holding(
@@ -132,8 +109,7 @@ impl Fuse {
         let end = is_whole && lock.kind == LockKind::Unlock;
         let is_weakened = |it: &Holder| lock.kind != LockKind::Write && it.owner == lock.owner;
         let (pids, unlocks) = (self.unlocks.holders(node, is_weakened, end), self.unlocks.clone());
-        let whose = (!pids.is_empty()).then(|| Whose::Of([pids, vec![pid]].concat()));
-        self.write_mappings(whose, move || unlocks.after_closes(set));
+        self.write_mappings(pids, Some(pid), move || unlocks.after_closes(set));
     }
 
     /// Calls `flush` when the locks of an owner may end, which closes a descriptor.
@@ -144,8 +120,7 @@ impl Fuse {
         flush: impl FnOnce() + Send + 'static,
     ) {
         let pids = self.unlocks.holders(node, |it| it.owner == owner, true);
-        // It may be in execve(2), and then its mappings cannot be read until the close returns.
-        self.write_mappings((!pids.is_empty()).then_some(Whose::All), flush);
+        self.write_mappings(pids, None, flush);
     }
 
     /// Closes a handle, and with it the locks of its open file.
@@ -154,7 +129,7 @@ impl Fuse {
         let (volume, last_pages) = (self.volume.clone(), self.kernel.last_pages.clone());
         let unlocks = self.unlocks.clone();
         unlocks.0.lock().closes += 1;
-        self.write_mappings((!pids.is_empty()).then_some(Whose::Of(pids)), move || {
+        self.write_mappings(pids, None, move || {
             // The last pages are written through it.
             if !last_pages.is_ending() {
                 volume.release(handle.0);
@@ -168,22 +143,30 @@ impl Fuse {
         });
     }
 
-    /// Writes back some mappings or none, then calls `next`.
-    fn write_mappings(&self, whose: Option<Whose>, next: impl FnOnce() + Send + 'static) {
-        let Some(whose) = whose else { return next() };
-        let mut files = self.volume.mapped().all();
-        files.retain(|ino| !is_claimed(&self.volume, *ino));
+    /// Writes back the mappings of files that relatives of the lock's `holders` have opened, or of
+    /// the `caller` that gives it up. Then calls `next`.
+    fn write_mappings(
+        &self,
+        holders: Vec<u32>,
+        caller: Option<u32>,
+        next: impl FnOnce() + Send + 'static,
+    ) {
+        let mut files = if holders.is_empty() { Vec::new() } else { self.volume.mapped().shared() };
         if files.is_empty() || self.kernel.last_pages.is_ending() {
             return next();
         }
         let (volume, next) = (self.volume.clone(), Next(Some(Box::new(next))));
         self.kernel.aside(move |kernel| {
-            if let Whose::Of(pids) = whose
-                && let Some(own) = writable_mappings(pids)
-            {
-                files.retain(|ino| own.contains(ino));
+            let threads: BTreeSet<_> = holders.into_iter().chain(caller).collect();
+            // Whoever cannot be seen may be related to anybody.
+            if let Some(lines) = threads.into_iter().map(Lineage::of).collect::<Option<Vec<_>>>() {
+                let is_related = |writer: &u32| {
+                    Lineage::of(*writer)
+                        .is_none_or(|it| lines.iter().any(|to| it.is_related_to(to)))
+                };
+                files.retain(|(_, writers)| writers.iter().any(is_related));
             }
-            for ino in files {
+            for (ino, _) in files {
                 volume.mapped().reads.wait();
                 kernel.drop_now(INodeNo(ino.0), (0, 0));
             }

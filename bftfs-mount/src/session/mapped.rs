@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bftfs_fs::{Attributes, Credentials, Ino, access};
-use bftfs_proto::client::Watch;
+use bftfs_proto::client::ChangeWatch;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::pages::{PAGE, Pages};
@@ -34,6 +34,8 @@ struct Table {
     open: HashMap<Ino, Open>,
     /// The number of pages that are remembered, of all files.
     pages: usize,
+    /// The files that are [exposed](Open::is_exposed).
+    exposed: usize,
     /// How often the kernel has filled pages.
     fills: u64,
     /// The chunks that it was last asked to drop, and whether that is under way.
@@ -50,6 +52,10 @@ struct Open {
     writable: bool,
     /// The end of the last page that the kernel has read since.
     mapped: u64,
+    /// The kernel has had such a page while no lock kept other mounts from the file.
+    is_exposed: bool,
+    /// The threads that have opened it for writing, by handle. A mapping keeps its handle.
+    writers: HashMap<u64, u32>,
     /// What the kernel's page cache holds of it.
     pages: Pages,
     /// The chunks of these pages by offset, with the number of their last fill.
@@ -78,7 +84,7 @@ impl Mapped {
     /// A file was opened with the rights in `mask`, and perhaps cut.
     pub(crate) fn opened(
         &self,
-        (found, watch): (&Attributes, Option<Watch>),
+        (found, watch): (&Attributes, Option<ChangeWatch>),
         who: &Credentials,
         (mask, is_cut): (u8, bool),
     ) {
@@ -90,7 +96,16 @@ impl Mapped {
             pages.size.told = Some((pages.size.floor, found.mtime));
             let watch = watch.filter(|_| pages.size.floor == found.size);
             let refresh = Arc::new(Refresh::new(who.clone(), found, watch));
-            Open { handles: 0, writable: false, mapped: 0, pages, chunks: HashMap::new(), refresh }
+            Open {
+                handles: 0,
+                writable: false,
+                mapped: 0,
+                is_exposed: false,
+                writers: HashMap::new(),
+                pages,
+                chunks: HashMap::new(),
+                refresh,
+            }
         });
         open.handles += 1;
         if mask & access::READ != 0 && open.handles > 1 {
@@ -104,14 +119,23 @@ impl Mapped {
         }
     }
 
+    /// A thread has opened a file for writing.
+    pub(crate) fn writes(&self, ino: Ino, handle: u64, thread: u32) {
+        if let Some(open) = self.lock().open.get_mut(&ino) {
+            open.writers.insert(handle, thread);
+        }
+    }
+
     /// Calls `last` at the last close, before the file can be opened again.
     pub(crate) fn closed(&self, ino: Ino, handle: u64, last: impl FnOnce()) {
         let table = &mut *self.lock();
         let Some(open) = table.open.get_mut(&ino) else { return };
         open.refresh.lock().claims.retain(|claim| *claim != handle);
+        open.writers.remove(&handle);
         open.handles -= 1;
         if open.handles == 0 {
             table.pages -= open.pages.len();
+            table.exposed -= usize::from(open.is_exposed);
             table.open.remove(&ino);
             last();
         }
@@ -179,6 +203,10 @@ impl Mapped {
         }
         if !open.writable {
             return;
+        }
+        if !open.is_exposed && open.refresh.lock().claims.is_empty() {
+            open.is_exposed = true;
+            table.exposed += 1;
         }
         let end = offset + length as u64;
         open.mapped = open.mapped.max(end.next_multiple_of(PAGE as u64));
@@ -253,9 +281,20 @@ impl Mapped {
         self.end(ino) > 0
     }
 
-    /// Whether the kernel may have a page that a mapping can change.
-    pub(crate) fn has_pages(&self) -> bool {
-        self.lock().pages > 0
+    /// Whether the buffer of a read may be in a mapping. SQLite reads nothing into its index.
+    pub(crate) fn is_exposed(&self) -> bool {
+        self.lock().exposed > 0
+    }
+
+    /// The files that a mapping may have changed and other mounts may use, each with the threads
+    /// that have opened it for writing.
+    pub(crate) fn shared(&self) -> Vec<(Ino, Vec<u32>)> {
+        let table = self.lock();
+        if table.exposed == 0 {
+            return Vec::new();
+        }
+        let shared = table.open.iter().filter(|(_, open)| open.is_exposed);
+        shared.map(|(ino, open)| (*ino, open.writers.values().copied().collect())).collect()
     }
 
     /// The files that a mapping may have changed.

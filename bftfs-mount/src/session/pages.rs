@@ -34,6 +34,8 @@ pub(crate) struct Pages {
     unsynced: Marks,
     /// Bytes of which nobody knows what the replicas have.
     doubtful: Marks,
+    /// Bytes that no mapping has changed, whatever the kernel's pages have.
+    ignored: Range<u64>,
     write_backs: u64,
     /// How often the file had lost changes when that was last looked at.
     losses: u64,
@@ -123,15 +125,32 @@ impl Pages {
         self.note_losses(losses);
         let mut pages = self.before(offset, data.len());
         for ((page, start, end), before) in split(offset, data.len()).zip(&mut pages) {
-            if let (Some(bits), Some(before)) = (self.doubtful.get(&page), before) {
+            if let (Some(bits), Some(before)) = (self.doubtful.get(&page), &mut *before) {
                 let byte = |(at, new): (usize, &u8)| match bits[at / 8] >> (at % 8) & 1 {
                     0 => before.get(at).copied().unwrap_or(0),
                     _ => !new,
                 };
                 *before = data[start..end].iter().enumerate().map(byte).collect();
             }
+            let place = |at: u64| {
+                usize::try_from(at.saturating_sub(page * PAGE as u64))
+                    .unwrap_or(PAGE)
+                    .min(end - start)
+            };
+            let ignored = place(self.ignored.start)..place(self.ignored.end);
+            if let Some(before) = before.as_mut().filter(|_| !ignored.is_empty()) {
+                let mut same = before.to_vec();
+                same.resize(same.len().max(ignored.end), 0);
+                same[ignored.clone()].copy_from_slice(&data[start..end][ignored]);
+                *before = same.into();
+            }
         }
         pages
+    }
+
+    /// No write-back changes these bytes, until the next such call or a truncation.
+    pub(crate) fn ignore(&mut self, bytes: Range<u64>) {
+        self.ignored = bytes;
     }
 
     fn note_losses(&mut self, losses: u64) {
@@ -198,6 +217,7 @@ impl Pages {
     pub(crate) fn cut(&mut self, size: u64) {
         self.size.floor = size;
         self.size.cuts += 1;
+        self.ignore(0..0);
         if size != self.end {
             self.zero(size.min(self.end)..u64::MAX);
             self.end = size;
@@ -366,6 +386,16 @@ mod tests {
             page[size / 2] = 1;
             assert_eq!(written_back(&mut pages, offset, &page), [(size / 2, size / 2 + 1)]);
         }
+    }
+
+    #[test]
+    fn bytes_beyond_the_old_end_are_not_written_while_the_file_grows() {
+        let mut pages = Pages::default();
+        pages.hold(4096, PAGE, b"old");
+        pages.ignore(4099..9000);
+        assert_eq!(written_back(&mut pages, 4096, b"Old\0\0x"), [(0, 1)]);
+        pages.ignore(0..0);
+        assert_eq!(written_back(&mut pages, 4096, b"Old\0\0y"), [(5, 6)]);
     }
 
     #[test]

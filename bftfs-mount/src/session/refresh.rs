@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bftfs_fs::{Attributes, Credentials, Ino, Time};
-use bftfs_proto::client::Watch;
+use bftfs_proto::client::ChangeWatch;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::Completion;
@@ -51,9 +51,11 @@ pub(crate) struct State {
     /// No page of the kernel is older than these attributes.
     pub(crate) seen: Option<Attributes>,
     /// While this is unbroken, the kernel lacks no change of another mount.
-    pub(crate) watch: Option<Arc<Watch>>,
+    pub(crate) watch: Option<Arc<ChangeWatch>>,
     /// The kernel has filled a page since the last drop began.
     pub(crate) has_pages: bool,
+    /// The kernel's size may be too large.
+    pub(crate) has_shrunk: bool,
     /// The handles through which a lock keeps all other mounts from using the file.
     pub(crate) claims: Vec<u64>,
     /// When the last check began.
@@ -84,12 +86,13 @@ impl State {
 
 impl Refresh {
     /// For a file of which the kernel has no pages.
-    pub(super) fn new(who: Credentials, seen: &Attributes, watch: Option<Watch>) -> Self {
+    pub(super) fn new(who: Credentials, seen: &Attributes, watch: Option<ChangeWatch>) -> Self {
         let state = State {
             who,
             seen: Some(*seen),
             watch: watch.map(Arc::new),
             has_pages: false,
+            has_shrunk: false,
             claims: Vec::new(),
             checked: Instant::now(),
             is_notifying: false,
@@ -137,4 +140,11 @@ pub(crate) struct KernelSize {
     pub(crate) told: Option<(u64, Time)>,
     /// When it last asked for them.
     pub(crate) asked: Option<Instant>,
+}
+
+impl KernelSize {
+    /// The kernel's size, unless it has ignored the last attributes.
+    pub(crate) fn likely(&self) -> u64 {
+        self.floor.max(self.told.map_or(0, |told| told.0))
+    }
 }

@@ -6,6 +6,8 @@
 #include <stdio.h>
 #include <string.h>
 #include <linux/aio_abi.h>
+#include <sys/epoll.h>
+#include <sys/eventfd.h>
 #include <sys/file.h>
 #include <sys/mman.h>
 #include <sys/stat.h>
@@ -51,8 +53,7 @@ static int lock_all(int fd, const char *how, int takes) {
 }
 
 // Reads or writes as libaio does.
-static long asynchronously(int operation, int fd, long offset, long length) {
-    static char buffer[1 << 20];
+static long asynchronously(int operation, int fd, char *buffer, long offset, long length) {
     aio_context_t context = 0;
     struct iocb block = {.aio_lio_opcode = operation, .aio_fildes = fd, .aio_offset = offset,
                          .aio_buf = (unsigned long)buffer, .aio_nbytes = length};
@@ -99,6 +100,17 @@ static int map(const char *line, char *answer) {
     }
     if (sscanf(line, "read-into %d %ld", &fd, &offset) == 2)
         return pread(fd, mapped + offset, 1, 0);
+    if (sscanf(line, "aio-into %d %ld", &fd, &offset) == 2)
+        return asynchronously(IOCB_CMD_PREAD, fd, mapped + offset, 0, 1);
+    if (!strcmp(line, "read-only\n")) return mprotect(mapped, length, PROT_READ);
+    // A child has an event copied into the mapping.
+    if (!strcmp(line, "epoll-into\n")) {
+        struct epoll_event event = {.events = EPOLLIN};
+        if (epoll_ctl(fd = epoll_create1(0), EPOLL_CTL_ADD, eventfd(1, 0), &event)) return -1;
+        if (fork() == 0) _exit(epoll_wait(fd, (void *)mapped, 1, -1));
+        return 0;
+    }
+    if (!strcmp(line, "wait-for-child\n")) return wait(NULL);
     if (sscanf(line, "peek %ld", &offset) == 1) return sprintf(answer, " %c", mapped[offset]);
     if (!strcmp(line, "msync\n")) return msync(mapped, length, MS_SYNC);
     if (!strcmp(line, "munmap\n")) return munmap(mapped, length);
@@ -124,6 +136,7 @@ static int handle(const char *line, char *answer) {
 }
 
 static int obey(const char *line, char *answer) {
+    static char buffer[1 << 20];
     char word[32], text[4096], kind;
     int fd, number, status;
     long start, length;
@@ -143,9 +156,9 @@ static int obey(const char *line, char *answer) {
     }
     if ((number = map(line, answer)) != -2 || (number = handle(line, answer)) != -2) return number;
     if (sscanf(line, "aio-write %d %ld %ld", &fd, &start, &length) == 3)
-        return asynchronously(IOCB_CMD_PWRITE, fd, start, length);
+        return asynchronously(IOCB_CMD_PWRITE, fd, buffer, start, length);
     if (sscanf(line, "aio-read %d %ld %ld", &fd, &start, &length) == 3) {
-        long done = asynchronously(IOCB_CMD_PREAD, fd, start, length);
+        long done = asynchronously(IOCB_CMD_PREAD, fd, buffer, start, length);
         return sprintf(answer, " %ld", done), done;
     }
     if (sscanf(line, "cut %d %ld", &fd, &length) == 2) return ftruncate(fd, length);

@@ -1,16 +1,17 @@
 //! Shared mappings beside other calls and other mounts, with the default options.
 
 use std::fs::{self, File, OpenOptions, Permissions};
+use std::io::IoSlice;
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::path::Path;
-use std::sync::mpsc;
+use std::sync::mpsc::{self, Sender};
 use std::thread;
 use std::time::Duration;
 
 use bftfs_fs::{Ino, Operation};
 use bftfs_mount::session::Mode;
 use rustix::fs::{FallocateFlags, SeekFrom, copy_file_range, fallocate, seek};
-use rustix::io::Errno;
+use rustix::io::{Errno, ReadWriteFlags, pwritev2};
 
 use crate::double::Double;
 use crate::locker::Locker;
@@ -249,6 +250,22 @@ fn a_mapping_writes_only_what_it_changed_however_much_it_has_read() {
     assert_eq!(found, [(b'A', b'B', b'A'), (b'A', b'B', 0), (b'A', b'B', 0)]);
 }
 
+fn is_read(operation: &Operation) -> bool {
+    matches!(operation, Operation::Read { .. })
+}
+
+/// Returns when `cause` has led to such an operation, which waits until the result is dropped.
+fn hold_up(double: &Double, is_it: fn(&Operation) -> bool, cause: impl FnOnce()) -> Sender<()> {
+    let ((arrives, arrived), (release, held)) = (mpsc::channel(), mpsc::channel());
+    double.delay(is_it, move || {
+        arrives.send(()).expect("the test waits");
+        held.recv().unwrap_or_default();
+    });
+    cause();
+    arrived.recv().expect("the operation begins");
+    release
+}
+
 /// Whether another mount changes a file first, and a call on it.
 type Overlap = (bool, fn(&Path, &File));
 
@@ -271,16 +288,7 @@ fn a_read_into_a_mapping_survives_an_open_a_stat_a_chmod_and_a_lock() {
         let (file, mut program) = (open(&here.at(&name)), mapping(&here.at(&name), 3));
         assert_eq!(program.ask(&format!("open {}", here.at("source").display())), "ok 4");
         assert_eq!(program.ask("peek 0"), "ok .");
-        let ((arrives, arrived), (release, held)) = (mpsc::channel(), mpsc::channel::<()>());
-        double.delay(
-            |it| matches!(it, Operation::Read { .. }),
-            move || {
-                arrives.send(()).expect("the test waits");
-                held.recv().unwrap_or_default();
-            },
-        );
-        program.tell("read-into 4 1");
-        arrived.recv().expect("the read begins");
+        let release = hold_up(&double, is_read, || program.tell("read-into 4 1"));
         if is_changed {
             open(&there.at(&name)).write_all_at(b"B", 2).expect("write");
         }
@@ -318,4 +326,70 @@ fn what_a_mapping_stored_under_a_lock_is_written_however_that_ends() {
         assert_eq!(["set 3 r 0 0", "flock 3 5"].map(|order| next.ask(order)), ["ok"; 2]);
         assert_eq!(fs::read(there.at(&name)).expect("read"), b"A", "{lock}, {unlock}");
     }
+}
+
+#[test]
+fn a_lock_writes_back_the_mappings_of_relatives_and_of_nobody_else() {
+    need_fuse!();
+    let double = Double::default();
+    let ((here, _), there) = (Mounted::by_default(&double), Mounted::new(&double, Mode::Relatime));
+    fs::write(here.at("f"), b".").expect("write");
+    let (mut child, mut sibling) = (mapping(&here.at("f"), 1), Locker::with(&here.at("other")));
+    let lock = File::create(here.at("lock")).expect("create");
+    lock.lock().expect("flock");
+    assert_eq!(["poke 0 A", "read-only"].map(|order| child.ask(order)), ["ok"; 2]);
+    assert_eq!(["set 3 w 0 0", "close 3"].map(|order| sibling.ask(order)), ["ok"; 2]);
+    assert_eq!(fs::read(there.at("f")).expect("read"), b".");
+    lock.unlock().expect("flock");
+    assert_eq!(fs::read(there.at("f")).expect("read"), b"A");
+}
+
+#[test]
+fn a_lock_shows_that_a_file_has_shrunk() {
+    need_fuse!();
+    let double = Double::default();
+    let ((here, _), there) = (Mounted::by_default(&double), Mounted::new(&double, Mode::Relatime));
+    fs::write(here.at("f"), [b'o'; 20]).expect("write");
+    let file = open(&here.at("f"));
+    open(&there.at("f")).set_len(2).expect("cut");
+    file.lock().expect("flock");
+    assert_eq!(pwritev2(&file, &[IoSlice::new(b"new")], 0, ReadWriteFlags::APPEND), Ok(3));
+    assert_eq!(fs::read(there.at("f")).expect("read"), b"oonew");
+}
+
+/// The reply to the read waits for the page, which the second mmap(2) has locked to write it back.
+#[test]
+fn an_asynchronous_read_into_a_page_that_is_being_dropped_stops_nothing() {
+    need_fuse!();
+    let double = Double::default();
+    let (mount, _) = Mounted::by_default(&double);
+    for name in ["f", "source"] {
+        fs::write(mount.at(name), b"...").expect("write");
+    }
+    let (mut reader, mut other) = (mapping(&mount.at("f"), 3), Locker::with(&mount.at("f")));
+    assert_eq!(reader.ask(&format!("open {}", mount.at("source").display())), "ok 4");
+    assert_eq!(reader.ask("poke 0 A"), "ok");
+    let read = hold_up(&double, is_read, || reader.tell("aio-into 4 1"));
+    let is_write_back = |it: &_| matches!(it, Operation::WriteBack { .. });
+    let write_back = hold_up(&double, is_write_back, || other.tell("map 3 3"));
+    drop(read);
+    thread::sleep(BRIEFLY);
+    drop(write_back);
+    assert_eq!([reader.answer(), other.answer()], ["ok"; 2]);
+}
+
+/// The list of the process's files waits for its epoll, which waits for a page.
+#[test]
+fn a_lock_of_a_process_whose_epoll_waits_for_a_page_stops_nothing() {
+    need_fuse!();
+    let double = Double::default();
+    let (mount, _) = Mounted::by_default(&double);
+    fs::write(mount.at("f"), [0; 64]).expect("write");
+    let mut program = mapping(&mount.at("f"), 64);
+    assert_eq!(program.ask(&format!("open {}", mount.at("lock").display())), "ok 4");
+    let read = hold_up(&double, is_read, || assert_eq!(program.ask("epoll-into"), "ok"));
+    program.tell("flock 4 1");
+    thread::sleep(BRIEFLY);
+    drop(read);
+    assert_eq!([program.answer(), program.ask("wait-for-child")], ["ok"; 2]);
 }

@@ -8,7 +8,7 @@ use core::cell::RefCell;
 use bftfs_fs::internals::{encode_call, holds};
 use bftfs_fs::{Attributes, Call, Credentials, Operation, Response, decode_outcome};
 use bftfs_proto::caching::CacheView;
-use bftfs_proto::client::{Client, ClientInput, ClientOutput, How, Watch};
+use bftfs_proto::client::{ChangeWatch, Client, ClientInput, ClientOutput, How};
 use bftfs_proto::types::{Mono, Now};
 use bytes::Bytes;
 
@@ -38,12 +38,12 @@ pub trait AgreementClient {
     fn read_cache(&mut self, now: Mono, read: &mut dyn FnMut(&mut dyn CacheView) -> bool);
 
     /// See [`Client::watch`]. By default nothing is promised.
-    fn watch(&self, _key: &Bytes) -> Option<(Bytes, Watch)> {
+    fn watch(&self, _key: &Bytes) -> Option<(Bytes, ChangeWatch)> {
         None
     }
 
     /// See [`Client::is_unbroken`].
-    fn is_unbroken(&self, _now: Mono, _watch: &Watch) -> bool {
+    fn is_unbroken(&self, _now: Mono, _watch: &ChangeWatch) -> bool {
         false
     }
 }
@@ -69,11 +69,11 @@ impl AgreementClient for Client {
         self.read_cache(now, |cache| read(cache).then_some(()));
     }
 
-    fn watch(&self, key: &Bytes) -> Option<(Bytes, Watch)> {
+    fn watch(&self, key: &Bytes) -> Option<(Bytes, ChangeWatch)> {
         self.watch(key)
     }
 
-    fn is_unbroken(&self, now: Mono, watch: &Watch) -> bool {
+    fn is_unbroken(&self, now: Mono, watch: &ChangeWatch) -> bool {
         self.is_unbroken(now, watch)
     }
 }
@@ -152,7 +152,7 @@ impl<A: AgreementClient + ?Sized> ClientHost<A> {
     }
 
     /// A watch that is broken before another client changes the file that `who` has just `seen`.
-    pub fn watch_file(&self, who: &Credentials, seen: &Attributes) -> Option<Watch> {
+    pub fn watch_file(&self, who: &Credentials, seen: &Attributes) -> Option<ChangeWatch> {
         if let Some(top) = self.files.behind.top_of(seen.ino) {
             return self.client.watch(&holds(top)).map(|(_, watch)| watch);
         }

@@ -25,7 +25,7 @@ use super::calls::Call;
 use super::session::Leaving;
 use super::{Client, ClientOutput};
 
-pub use watch::Watch;
+pub use watch::ChangeWatch;
 
 /// Leases are extended when this fraction of their time has passed.
 const RENEWAL_PART: u64 = 4;

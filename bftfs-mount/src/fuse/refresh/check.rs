@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use bftfs_fs::{
     Attributes, Call, Errno, Operation, Outcome, ROOT, Response, Touch, decode_outcome,
 };
-use bftfs_proto::client::{How, Watch};
+use bftfs_proto::client::{ChangeWatch, How};
 use fuser::INodeNo;
 
 use super::Refresher;
@@ -29,7 +29,7 @@ struct Check {
 #[derive(Default)]
 struct Found {
     attributes: Option<Attributes>,
-    watch: Option<Watch>,
+    watch: Option<ChangeWatch>,
     /// The last byte, if the file has outgrown the kernel's size.
     last: Option<u8>,
 }
@@ -93,6 +93,7 @@ impl Check {
         let watch = volume.connection().host(|host, _| host.watch_file(&who, &now));
         let found = Found { attributes: Some(now), watch, last: None };
         let Some(size) = volume.mapped().size(&self.file) else { return };
+        self.file.lock().has_shrunk |= now.size < size.likely();
         if now.size <= size.floor {
             return self.tell(found);
         }
@@ -137,7 +138,8 @@ impl Check {
         }
         drop(state);
         // From attributes, the kernel learns of all changes but those that keep the mtime.
-        let is_evident = then.zip(now).is_some_and(|(a, b)| !drops || a.mtime != b.mtime);
+        let told = self.refresher.volume.mapped().size(&self.file).and_then(|size| size.told);
+        let is_evident = told.zip(now).is_some_and(|(told, now)| !drops || told.1 != now.mtime);
         let may_wait = is_evident && self.demand.waiters.is_empty();
         let is_put_off = move |check: &Self| may_wait && check.refresher.is_asked_for(&check.file);
         if is_put_off(&self) {
@@ -190,15 +192,17 @@ impl Check {
         // If the kernel knows of that byte, a mapping may have changed it.
         let is_told = known.told.is_some_and(|(told, _)| told >= size);
         let is_in_use = is_told && volume.mapped().is_mapped(ino) && self.file.lock().has_pages;
-        volume.follow_kernel(ino.0, |pages| {
-            if !is_in_use {
-                pages.overwrite(size - 1, &[last]);
-            }
-            pages.written(size);
-        });
+        volume.follow_kernel(ino.0, |pages| pages.written(size));
         volume.attribute_cache().extended(ino, size);
-        is_in_use
-            || kernel.store_now(node, size - 1, last)
-                && kernel.drop_now(node, (known.floor.min(size - 1).cast_signed(), 0))
+        if is_in_use {
+            return true;
+        }
+        // Until the drop, a page may have anything beyond the old end.
+        let old = known.likely().min(size - 1);
+        volume.follow_kernel(ino.0, |pages| pages.ignore(old..size));
+        let is_done = kernel.store_now(node, size - 1, last)
+            && kernel.drop_now(node, (known.floor.min(old).cast_signed(), 0));
+        volume.follow_kernel(ino.0, |pages| pages.ignore(0..0));
+        is_done
     }
 }

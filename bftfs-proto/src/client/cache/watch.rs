@@ -15,7 +15,7 @@ use super::Numbers;
 
 /// The promises that came with one answer.
 #[derive(Clone, Debug)]
-pub struct Watch {
+pub struct ChangeWatch {
     era: u64,
     objects: Vec<Object>,
     promises: Vec<(ReplicaId, Numbers)>,
@@ -25,17 +25,17 @@ impl Client {
     /// The result that is kept under a key, and its promises. It may be outdated by this session's
     /// own changes, but by no others while the watch is [unbroken](Self::is_unbroken).
     #[must_use]
-    pub fn watch(&self, key: &[u8]) -> Option<(Bytes, Watch)> {
+    pub fn watch(&self, key: &[u8]) -> Option<(Bytes, ChangeWatch)> {
         let cache = self.cache.as_ref()?;
         let entry = cache.answers.known.get(key)?;
         let KnownResult::Bytes(result) = &entry.result else { return None };
         let (objects, promises) = (entry.objects.clone(), entry.promises.clone());
-        Some((result.clone(), Watch { era: cache.era, objects, promises }))
+        Some((result.clone(), ChangeWatch { era: cache.era, objects, promises }))
     }
 
     /// Whether no other session has completed a change of the watched objects.
     #[must_use]
-    pub fn is_unbroken(&self, now: Mono, watch: &Watch) -> bool {
+    pub fn is_unbroken(&self, now: Mono, watch: &ChangeWatch) -> bool {
         let Some(cache) = self.cache.as_ref().filter(|it| it.era == watch.era) else {
             return false;
         };
