@@ -9,10 +9,25 @@ use crate::target::Target;
 /// Writing to this file drops the page cache, dentries and inodes (proc_sys_vm(5)).
 const DROP_CACHES: &str = "/proc/sys/vm/drop_caches";
 
-/// Writes back all dirty pages and drops all of the kernel's caches. Returns false if this process
-/// may not do so: that needs root.
+/// Writes back the dirty pages of local disks. sync(2) would also wait for every bftfs mount of the
+/// machine.
+pub(crate) fn sync_disks() {
+    let mounts = fs::read("/proc/mounts").unwrap_or_default();
+    for line in String::from_utf8_lossy(&mounts).lines() {
+        if let [source, point, ..] = line.split(' ').collect::<Vec<_>>()[..]
+            && (source.starts_with("/dev/") || point == "/")
+            && let Ok(root) = fs::File::open(point.replace("\\040", " "))
+        {
+            // As with sync(2), a failure concerns those who wrote the pages.
+            let _synced = rustix::fs::syncfs(root);
+        }
+    }
+}
+
+/// Writes back the disks' dirty pages and drops all of the kernel's caches. Returns false if this
+/// process may not do so: that needs root.
 pub(crate) fn drop_kernel_caches() -> bool {
-    rustix::fs::sync();
+    sync_disks();
     fs::write(DROP_CACHES, "3").is_ok()
 }
 
@@ -58,7 +73,7 @@ impl Caches {
             .remount()
             .with_context(|| format!("target {}: cannot remount", target.name))?;
         if self == Self::Cold {
-            rustix::fs::sync();
+            sync_disks();
             fs::write(DROP_CACHES, "3").with_context(|| format!("cannot write {DROP_CACHES}"))?;
         }
         Ok(true)

@@ -83,7 +83,7 @@ fn count(target: &Path, disk: &Path) -> Result<Option<Flushes>> {
     file.write_all_at(&BLOCK, 0)?;
     file.sync_all()?;
     // Write back the dirty pages of others, so that they are not counted here.
-    rustix::fs::sync();
+    crate::caches::sync_disks();
     let begin = procstat::disk_flushes(disk);
     for number in 0..CALLS {
         fs::write(scratch.path().join(format!("file-{number}")), BLOCK)?;

@@ -183,7 +183,7 @@ impl Meter<'_> {
     /// and the disk have written since they started.
     fn written(&self) -> Result<(u64, Option<u64>)> {
         checkpoint::settle(self.deployment, self.client)?;
-        rustix::fs::sync();
+        crate::caches::sync_disks();
         let replica = procstat::written(self.deployment.pid(WATCHED)?)?;
         Ok((replica, procstat::disk_written(self.deployment.cluster.dir())))
     }

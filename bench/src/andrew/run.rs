@@ -11,7 +11,7 @@ use super::make::warm_compiler;
 use super::phases::Phase;
 use super::result::TreeResult;
 use super::tree::Tree;
-use crate::caches::Caches;
+use crate::caches::{Caches, sync_disks};
 use crate::figure::turns;
 use crate::progress::Progress;
 use crate::target::{Target, Usage};
@@ -135,7 +135,7 @@ fn run_once(
         ticks: None,
     };
     // Dirty pages of the previous run must not be written back during this one.
-    rustix::fs::sync();
+    sync_disks();
     let ticks = CpuTicks::now();
     let mut end = Instant::now();
     for (index, phase) in Phase::ALL.into_iter().enumerate() {
