@@ -185,8 +185,10 @@ pub(super) fn access(s: &mut Script) {
     s.refuse(confined, ENOENT, [enter(ROOT, "early"), enter(comes, "late")]);
     s.succeed(reader, at(early, [read(outside, 0, 1)]));
     for who in [root.user(1000), mapped] {
-        s.refuse(who, EACCES, [enter(comes, "late"), read(outside, 0, 1).at(late).unwrap()]);
+        let open = Operation::Open { ino: outside, mask: 4, truncate: false };
+        s.refuse(who, EACCES, [enter(comes, "late"), open.at(late).unwrap()]);
     }
+    s.refuse(mapped, EACCES, at(late, [read(outside, 0, 1)]));
     for who in [confined, reader, mapped] {
         let all = [ROOT, closed, comes, leaves];
         s.succeed(who, all.map(|ino| Operation::Snapshots { ino, name: None }));

@@ -9,7 +9,8 @@ use bytes::Bytes;
 
 use super::administration::{revoke, set_client};
 use super::script::{
-    Actor, SECOND, Script, create, lock_all, mkdir, mkdir_delegated, read, resize, scatter, write,
+    Actor, SECOND, Script, copy, create, lock_all, mkdir, mkdir_delegated, read, resize, scatter,
+    write,
 };
 
 fn rise(s: &mut Script) {
@@ -128,6 +129,8 @@ pub(super) fn allocations(s: &mut Script) {
             (Allocation::Reserve { keep_size: false }, Allocation::Zero { keep_size: false });
         s.succeed(who, [write(ino, 40_000, 9), allocate(7, 70_000, reserve)]);
         s.succeed(who, [allocate(40_005, 70_000, zero), read(ino, 39_990, 30)]);
+        let hole = s.file(who, create(ROOT, &format!("hole {name}"), 0o666));
+        s.succeed(who, [resize(hole, 1 << 16), copy(hole, ino, 110_000)]);
         s.refuse(who, ENOSPC, [allocate(0, 1 << 60, reserve)]);
         let found = s.call(who, allocate(0, 1 << 20, Allocation::Reserve { keep_size: true }));
         s.expect((found == Err(EOPNOTSUPP)) == has_risen, &found);

@@ -163,6 +163,9 @@ impl WriteBehind {
             self.credit.covers(bytes) || held.absent.is_marked(of) && bytes <= FILE_BYTES_MAX
         };
         match held.missing(&call.operation) {
+            Missing::Nothing if rules::may_free_room(held, &call.operation) => {
+                return self.leave_to_replicas(last, submission);
+            }
             Missing::Nothing => held.note_use(&call.operation),
             Missing::Blocks(of, blocks) if blocks != ALL || is_worth_copying(of) => {
                 self.wait_for_blocks(last, (of, blocks), submission);

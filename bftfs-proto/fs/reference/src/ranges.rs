@@ -155,6 +155,10 @@ impl Reference {
             for step in (0..length).filter(|step| source.holds(offset + step)) {
                 after.write(target + step, &[source.byte(offset + step)]);
             }
+            for (index, old) in &file.blocks {
+                let block = after.blocks.entry(*index).or_default();
+                block.resize(block.len().max(old.len()), 0);
+            }
             after.size = after.size.max(target + length);
             self.room(after.held().saturating_sub(file.held()), 0)?;
             self.may_become(to, after.size, after.held())?;

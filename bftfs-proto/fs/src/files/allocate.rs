@@ -88,7 +88,7 @@ impl Writer<'_> {
         let erases = matches!(how, Allocation::Zero { .. });
         let fill = self.plan_fill(inode, (offset, end), erases)?;
         self.reader().check_sparseness(ino, inode, fill.reached, fill.grown)?;
-        self.check_room_to_keep(ino, fill.replaced)?;
+        self.check_room_to_write((ino, inode.fork), fill.pieces.iter().copied(), fill.replaced)?;
         // An allocation that cannot fit should not fill the file system first.
         let beyond = end.saturating_sub(inode.size.max(offset));
         let contents = inode.held - self.reader().held_by_xattrs(ino);

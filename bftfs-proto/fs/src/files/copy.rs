@@ -10,6 +10,7 @@ use crate::files::allocate::erase;
 use crate::files::data::{Piece, pieces};
 use crate::files::inode::check_regular;
 use crate::layout::{self, FILE_BYTES_MAX, Inode};
+use crate::level::Feature;
 use crate::operation::{COPY_BYTES_MAX, Outcome, Response, Touch};
 use crate::state::{Reader, Writer};
 
@@ -87,16 +88,21 @@ impl Writer<'_> {
         let length = self.reader().copy_length(from, to, length, (&source, &target))?;
         if length > 0 {
             self.reader().check_append(to.0, &target, to.1)?;
-            self.check_room_to_keep(to.0, length as u64)?;
+            self.check_room_to_write((to.0, target.fork), pieces(to.1, length), length as u64)?;
         }
         let mut blocks = Vec::new();
         let (mut offset, mut added, mut removed) = (from.1, 0, 0);
         let mut read = Ok(());
         for piece in pieces(to.1, length) {
             let block = self.reader().copied_into(piece, &target, &source, offset);
-            let block = block.inspect_err(|errno| read = Err(*errno)).unwrap_or_default();
+            let mut block = block.inspect_err(|errno| read = Err(*errno)).unwrap_or_default();
+            let stored = self.reader().block_len(target.fork, piece.index);
+            // Or a hole of the source would give up room that an allocation holds.
+            if block.len() < stored && self.has_outside_logs(Feature::StoredZeros) {
+                block.resize(stored, 0);
+            }
             added += block.len() as u64;
-            removed += self.reader().block_len(target.fork, piece.index) as u64;
+            removed += stored as u64;
             blocks.push((layout::block_key(target.fork, piece.index), block));
             offset += piece.length as u64;
         }

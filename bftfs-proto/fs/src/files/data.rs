@@ -141,7 +141,8 @@ impl Writer<'_> {
         let end = end.ok_or(Errno::EFBIG)?;
         if !data.is_empty() {
             self.reader().check_append(ino, &inode, offset)?;
-            self.check_room_to_keep(ino, data.len() as u64)?;
+            let written = pieces(offset, data.len());
+            self.check_room_to_write((ino, inode.fork), written, data.len() as u64)?;
             let grown = self.prepare(ino, &inode, &[(offset, data)])?;
             self.put(inode.fork, data, &[(offset, data)]);
             self.resize_held(&mut inode, grown, 0);
@@ -173,7 +174,8 @@ impl Writer<'_> {
         if let Some(&(first, _)) = runs.first() {
             self.reader().check_append(ino, &inode, first)?;
         }
-        self.check_room_to_keep(ino, bytes_of_blocks(&runs).min(inode.held))?;
+        let (written, bytes) = (parts(&runs).map(|(piece, _)| piece), bytes_of_blocks(&runs));
+        self.check_room_to_write((ino, inode.fork), written, bytes.min(inode.held))?;
         let grown = self.prepare(ino, &inode, &runs)?;
         if has(self.tree, Feature::BlockEdits) {
             self.put(inode.fork, data, &runs);

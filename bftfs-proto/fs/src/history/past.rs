@@ -54,7 +54,7 @@ pub(super) fn is_new(tree: &Tree, key: &[u8], number: u64) -> bool {
 }
 
 /// Whether a snapshot reads the live record of a key.
-fn is_shared(tree: &Tree, key: &[u8], number: u64) -> bool {
+pub(super) fn is_shared(tree: &Tree, key: &[u8], number: u64) -> bool {
     !is_new(tree, key, number) && first(tree, key, number).is_none()
 }
 

@@ -13,10 +13,12 @@ use bftfs_proto::types::ReplicaId;
 use bftfs_state::Tree;
 use serde::{Deserialize, Serialize};
 
-use super::{copied_bytes, keys, snapshots};
+use super::{copied_bytes, keys, past, snapshots};
 use crate::attributes::Ino;
 use crate::errno::Errno;
+use crate::files::data::Piece;
 use crate::layout;
+use crate::level::Feature;
 use crate::objects;
 use crate::operation::WRITE_BYTES_MAX;
 use crate::sessions::delegation::{unsent_bytes, want_all, wanted};
@@ -92,6 +94,24 @@ impl Writer<'_> {
         self.tree.uncounted(|| self.reader().check_shared_room(bytes.max(1), 0))?;
         let awaited = outdated(self.tree, UNREPORTED_BYTES_MAX).count();
         if awaited > 0 && awaited >= weak(self.replicas()) { Err(Errno::EBUSY) } else { Ok(()) }
+    }
+
+    /// The same for a write of these pieces. From level 6 it needs no room if the snapshot has its
+    /// own records of the inode and of their blocks already, as after an allocation.
+    pub(crate) fn check_room_to_write(
+        &self,
+        (ino, fork): (Ino, u64),
+        mut pieces: impl Iterator<Item = Piece>,
+        bytes: u64,
+    ) -> Result<(), Errno> {
+        let keeps_nothing = self.newest.is_some_and(|newest| {
+            let is_shared =
+                |key: &[u8]| self.tree.uncounted(|| past::is_shared(self.tree, key, newest));
+            self.has_outside_logs(Feature::StoredZeros)
+                && !is_shared(&layout::inode_key(ino))
+                && !pieces.any(|piece| is_shared(&layout::block_key(fork, piece.index)))
+        });
+        if keeps_nothing { Ok(()) } else { self.check_room_to_keep(ino, bytes) }
     }
 
     /// Records what a replica says of its disk.

@@ -1,12 +1,14 @@
 //! Byte ranges: seek, allocate, punch, zero and copy.
 
+use bftfs_fs::history::HistoryChange;
 use bftfs_fs::{
     Allocation, COPY_BYTES_MAX, Errno, FileSystem, FileType, Ino, Operation, Outcome, ROOT,
     Response, SetAttributes, Sought, Touch,
 };
 
 use super::harness::{
-    Host, chmod, create, errno, give_back, mkdir, mknod, root, setattr, truncate, user, write,
+    ADMIN, Host, chmod, create, errno, give_back, mkdir, mknod, root, setattr, truncate, user,
+    write,
 };
 
 const BLOCK: u64 = 32 << 10;
@@ -151,6 +153,35 @@ fn an_allocation_holds_its_room() {
         }
         assert_eq!(allocate_all(&mut host, ino, (0, end), RESERVE), 1, "it has its room");
     }
+}
+
+#[test]
+fn neither_an_earlier_snapshot_nor_a_copied_hole_takes_allocated_room() {
+    let mut host = Host::with(FileSystem { administrators: vec![ADMIN], ..small(1 << 20).service });
+    let (ino, hole) = (file(&mut host, "a", b"data"), file(&mut host, "hole", b""));
+    let (kept, other) = (file(&mut host, "kept", &[1; 99]), file(&mut host, "other", b""));
+    host.make(truncate(hole, 2 * BLOCK));
+    let take = HistoryChange::Take { name: "s".into(), keep_secs: 60 };
+    host.order_as(ADMIN, &Operation::ChangeHistory(take));
+    for (ino, offset) in [(ino, 0), (kept, BLOCK)] {
+        allocate_all(&mut host, ino, (offset, 3 * BLOCK), RESERVE);
+    }
+    assert_eq!(count(host.root(copy((hole, 0), (ino, 0), 2 * BLOCK))), 2 << 15);
+    for length in [1 << 15, 1 << 9, 1] {
+        let append =
+            Operation::Write { ino: other, offset: 0, append: true, data: vec![1; length].into() };
+        while host.order(append.clone()).is_ok() {}
+    }
+    for operation in [
+        write(ino, 0, vec![2; 3 << 15]),
+        Operation::WriteBack { ino, offset: BLOCK, runs: vec![(0, 1)], data: "x".into() },
+        copy((other, 0), (ino, 0), BLOCK),
+        allocate(ino, 0, BLOCK, ZERO),
+        write(kept, BLOCK, "x"),
+    ] {
+        host.root(operation).expect("it has its room");
+    }
+    assert_eq!(errno(host.root(write(kept, 0, "x"))), Errno::ENOSPC, "the snapshot has this block");
 }
 
 #[test]

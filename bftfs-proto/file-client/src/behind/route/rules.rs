@@ -1,13 +1,13 @@
 //! Where the rules of level 6 differ from those with which a holder executes (decision 0067).
 //!
-//! A holder and its log keep the old rules for truncations, allocations and the rights of open
-//! files. So it executes only what has the same result under both.
+//! A holder and its log keep the old rules for truncations, allocations, copies and the rights of
+//! open files. So it executes only what has the same result under both.
 
 use alloc::vec;
 use core::ops::ControlFlow::{self, Break, Continue};
 
-use bftfs_fs::internals::{BLOCK_BYTES, FILE_BYTES_MAX, REMOVED_BLOCKS_MAX, layout, pieces};
-use bftfs_fs::{Allocation, Call, Errno, FileType, Ino, Operation, Outcome};
+use bftfs_fs::internals::{BLOCK_BYTES, FILE_BYTES_MAX, Piece, REMOVED_BLOCKS_MAX, layout, pieces};
+use bftfs_fs::{Allocation, COPY_BYTES_MAX, Call, Errno, FileType, Ino, Operation, Outcome};
 
 use crate::behind::held::Held;
 use crate::behind::write_bytes_max;
@@ -68,6 +68,22 @@ fn read(held: &Held, ino: Ino, offset: u64, mut into: &mut [u8]) -> Option<()> {
         }
     }
     Some(())
+}
+
+/// Whether a copy, whose blocks are here, may put a hole where its target stores bytes.
+pub(super) fn may_free_room(held: &Held, operation: &Operation) -> bool {
+    let Operation::Copy { ino, offset, target, target_offset, length, .. } = *operation else {
+        return false;
+    };
+    let Some((source, target)) = held.inode(ino).zip(held.inode(target)) else { return false };
+    let length = length.min(COPY_BYTES_MAX).min(source.size.saturating_sub(offset));
+    let length = usize::try_from(length).expect("at most what one operation copies");
+    let stored = |fork, piece: &Piece| {
+        held.tree().entry(&layout::block_key(fork, piece.index)).map_or(0, |block| block.len())
+    };
+    target_offset < target.size
+        && pieces(target_offset, length).any(|it| stored(target.fork, &it) > it.start)
+        && pieces(offset, length).any(|it| stored(source.fork, &it) < it.start + it.length)
 }
 
 /// Whether the holder has refused what the replicas may allow, because the file is open.

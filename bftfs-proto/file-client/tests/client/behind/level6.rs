@@ -2,7 +2,7 @@
 
 use bftfs_fs::{Allocation, Errno, Ino, Operation, ROOT, Response, Touch};
 
-use crate::harness::{attributes, create, mkdir, truncate, user, write};
+use crate::harness::{attributes, create, lookup, mkdir, truncate, user, write};
 use crate::rig::Rig;
 
 const RESERVE: Allocation = Allocation::Reserve { keep_size: false };
@@ -70,5 +70,19 @@ fn the_replicas_decide_whether_an_open_file_keeps_its_rights() {
         let (mut rig, ino) = delegated_file();
         let operation = if reads { read(ino) } else { write(ino, 0, "x") };
         rig.run_as(0, &user(7, 7, &[]), operation).expect("it was opened before a chmod");
+    }
+}
+
+#[test]
+fn a_copy_of_a_hole_frees_no_room() {
+    let (mut rig, target) = delegated_file();
+    let top = rig.ino(0, lookup(ROOT, "top"));
+    let ino = rig.ino(0, create(top, "hole", 0o600));
+    rig.root(0, truncate(ino, 9)).unwrap();
+    for (target_offset, delegations) in [(4, 1), (0, 0)] {
+        let (offset, length, touch) = (0, 9, Touch::Never);
+        let copy = Operation::Copy { ino, offset, target, target_offset, length, touch };
+        assert_eq!(attributes(rig.root(0, copy)).blocks, 1);
+        assert_eq!(rig.delegations(0), delegations);
     }
 }
