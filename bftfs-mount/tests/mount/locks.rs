@@ -295,11 +295,12 @@ fn files_that_had_locks_fail_after_the_session_was_lost(setting: Setting) {
     assert_eq!(other.ask("set 3 w 0 0"), "ok", "the lock is gone");
     assert_eq!(neighbour.ask("write 3"), EIO, "the first call learns that the session was closed");
     assert_eq!(neighbour.ask("write 3"), EIO, "the lock may have covered any descriptor");
-    assert_eq!(unlocked.ask("write 3"), "ok", "files without locks still work");
+    assert_eq!(unlocked.ask("write 3"), EIO, "or any file of its user");
     for refused in ["read 3", "write 3", "set 3 w 0 0", "flock 3 6"] {
         assert_eq!(one.ask(refused), EIO, "{refused}");
     }
     assert_eq!(one.ask("set 3 u 0 0"), "ok");
+    assert_eq!(unlocked.ask("write 3"), "ok", "nobody believes in the lock any more");
     assert_eq!(one.ask(&format!("open {}", two.here.at("f").display())), "ok 4");
     assert_eq!(one.ask("write 4"), "ok", "it works after it is opened again");
     assert_eq!(one.ask("set 4 w 0 0"), EAGAIN);

@@ -45,7 +45,7 @@ impl FileClient {
     #[must_use]
     pub fn new(settings: BehindSettings) -> Self {
         let behind = WriteBehind::new(settings);
-        Self { session: Session::default(), behind, reclaim: Reclaim::default() }
+        Self { session: Session::default(), behind, reclaim: Reclaim::new(settings.patience_nanos) }
     }
 
     /// Has it violate a rule, for tests of checkers.
@@ -256,7 +256,7 @@ impl FileClient {
     ) {
         let custodies = self.behind.custodies.taken().map(Target::Custody);
         let files = self.session.locked_files().map(|ino| self.target_of(ino));
-        self.reclaim.begin(session, custodies.chain(files).filter(|_| is_settled).collect());
+        self.reclaim.begin(now, session, custodies.chain(files).filter(|_| is_settled).collect());
         self.settle_locks(now, is_settled, cache);
     }
 
@@ -299,8 +299,8 @@ impl FileClient {
 
     /// The time of [`Self::poll_timeout`] has come.
     pub(crate) fn on_timeout(&mut self, now: Mono, cache: &dyn AnswerStore) {
-        for (request, failure) in self.reclaim.on_timeout(now) {
-            self.behind.answered(now, request, Err(failure), cache);
+        for request in self.reclaim.on_timeout(now) {
+            self.behind.answered(now, request, Err(Failure::Deadline), cache);
         }
         self.behind.on_timeout(now, cache);
         self.step(now, cache, |step| step.on_timeout(now));

@@ -121,7 +121,7 @@ impl Work {
                 ),
                 Notice::UserStopped { ino, uid, pid } => warn!(
                     "process {pid} has lost its exclusive lock on inode {ino}, so all changes by \
-                     user {uid} give EIO. End that process, and any that has inherited the file"
+                     user {uid} give EIO. End it, and any process that shares that open file"
                 ),
                 Notice::Retrying { task, cause } => warn!("cannot {task}: {cause}; trying again"),
             }

@@ -183,7 +183,7 @@ pub enum Notice {
     Drain(LockQuestion),
     /// The replicas closed the session, and the locks of so many open files are lost.
     LocksLost(usize),
-    /// One of these locks was exclusive. Its user's changes fail until its handle is closed.
+    /// One of these locks was exclusive. Its user's changes fail until it is unlocked or closed.
     UserStopped {
         /// The file.
         ino: Ino,

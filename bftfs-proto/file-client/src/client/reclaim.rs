@@ -34,18 +34,22 @@ struct Request {
     operation: Bytes,
     how: How,
     needs_answer: bool,
+    /// When it fails, if it is still held then.
+    deadline: Mono,
 }
 
 /// See the module.
 #[derive(Debug, Default)]
 pub(super) struct Reclaim {
+    /// How long a request is held, unless it needs an answer.
+    patience_nanos: u64,
     /// Those that the client below has.
     sent: BTreeMap<u64, Request>,
     held: BTreeMap<u64, Request>,
     /// Those that were withdrawn to be held, until the client below has confirmed that.
     recalled: BTreeSet<u64>,
-    /// Held requests that have ended without being sent.
-    failed: VecDeque<(u64, Failure)>,
+    /// Those that the layers above have withdrawn while they were held.
+    withdrawn: Vec<u64>,
     /// The sessions that may have left the locks. Requests are held unless it is empty.
     sessions: Vec<SessionId>,
     /// All that is reclaimed, and whether the replicas have given it back.
@@ -57,17 +61,32 @@ pub(super) struct Reclaim {
     outputs: VecDeque<FileOutput>,
 }
 
+impl Request {
+    fn held_from(self, now: Mono, patience_nanos: u64) -> Self {
+        Self {
+            deadline: now.after(if self.needs_answer { u64::MAX } else { patience_nanos }),
+            ..self
+        }
+    }
+}
+
 impl Reclaim {
+    pub(super) fn new(patience_nanos: u64) -> Self {
+        Self { patience_nanos, ..Self::default() }
+    }
+
     /// Notes an output of the layers above. Returns it unless it is held.
     pub(super) fn pass(&mut self, now: Mono, output: FileOutput) -> Option<FileOutput> {
         match output {
             FileOutput::Send { request, ref operation, how, needs_answer } => {
                 let all = if self.sessions.is_empty() { &mut self.sent } else { &mut self.held };
-                all.insert(request, Request { operation: operation.clone(), how, needs_answer });
+                let new =
+                    Request { operation: operation.clone(), how, needs_answer, deadline: now };
+                all.insert(request, new.held_from(now, self.patience_nanos));
                 self.sessions.is_empty().then_some(output)
             }
             FileOutput::Withdraw(request) if self.held.remove(&request).is_some() => {
-                self.failed.push_back((request, Failure::Deadline));
+                self.withdrawn.push(request);
                 self.due = Some(now);
                 None
             }
@@ -83,18 +102,20 @@ impl Reclaim {
         self.outputs.pop_front()
     }
 
-    pub(super) const fn poll_timeout(&self) -> Option<Mono> {
-        self.due
+    pub(super) fn poll_timeout(&self) -> Option<Mono> {
+        let deadlines = self.held.values().map(|held| held.deadline).filter(|at| at.0 < u64::MAX);
+        deadlines.chain(self.due).min()
     }
 
     /// A session has ended. Without `targets` nothing is reclaimed, and the outcome is at hand.
-    pub(super) fn begin(&mut self, session: SessionId, targets: BTreeSet<Target>) {
+    pub(super) fn begin(&mut self, now: Mono, session: SessionId, targets: BTreeSet<Target>) {
         let asked = core::mem::take(&mut self.asked).into_keys();
         self.outputs.extend(asked.map(FileOutput::Withdraw));
         if !targets.is_empty() {
             self.outputs.extend(self.sent.keys().copied().map(FileOutput::Withdraw));
             self.recalled.extend(self.sent.keys());
-            self.held.append(&mut self.sent);
+            let sent = core::mem::take(&mut self.sent).into_iter();
+            self.held.extend(sent.map(|(at, it)| (at, it.held_from(now, self.patience_nanos))));
         }
         if self.sessions.len() == EXPIRED_SESSIONS_MAX {
             self.sessions.remove(0);
@@ -142,13 +163,9 @@ impl Reclaim {
         }
         let Some(target) = self.asked.remove(&request) else { return false };
         let is_back = match result.as_ref().map(decode_outcome) {
-            // Another mount has the file in a delegation, and is asked to return it.
-            Ok(Ok(Err(Errno::EBUSY))) | Err(Failure::ResultLost) => None,
-            Err(&failure @ (Failure::Deadline | Failure::TooManySessions)) => {
-                let late = self.held.extract_if(.., |_, held| !held.needs_answer);
-                self.failed.extend(late.map(|(request, _)| (request, failure)));
-                None
-            }
+            // With EBUSY, another mount has the file in a delegation, and is asked to return it.
+            Ok(Ok(Err(Errno::EBUSY)))
+            | Err(Failure::Deadline | Failure::ResultLost | Failure::TooManySessions) => None,
             Ok(Ok(Ok(Response::Locked { any }))) => Some(any),
             _ => Some(false),
         };
@@ -159,12 +176,13 @@ impl Reclaim {
         false
     }
 
-    /// Repeats reclaims if that is due. Returns the held requests that have failed.
-    pub(super) fn on_timeout(&mut self, now: Mono) -> VecDeque<(u64, Failure)> {
+    /// Repeats reclaims if that is due. Returns the requests that end without being sent.
+    pub(super) fn on_timeout(&mut self, now: Mono) -> Vec<u64> {
         if self.due.take_if(|due| *due <= now).is_some() {
             self.ask();
         }
-        core::mem::take(&mut self.failed)
+        let late = self.held.extract_if(.., |_, held| held.deadline <= now);
+        self.withdrawn.drain(..).chain(late.map(|(request, _)| request)).collect()
     }
 
     /// What was given back and what was not, once all is known. [`Self::release`] has to follow.
@@ -178,7 +196,7 @@ impl Reclaim {
     pub(super) fn release(&mut self) {
         self.sessions.clear();
         self.targets.clear();
-        for (&request, &Request { ref operation, how, needs_answer }) in &self.held {
+        for (&request, &Request { ref operation, how, needs_answer, .. }) in &self.held {
             let operation = operation.clone();
             self.outputs.push_back(FileOutput::Send { request, operation, how, needs_answer });
         }

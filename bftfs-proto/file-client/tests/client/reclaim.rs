@@ -113,6 +113,8 @@ fn a_call_that_is_held_can_be_killed_and_can_time_out() {
     rig.pass(1);
     assert_eq!([rig.result(killed), rig.result(late)], [TIMED_OUT, None]);
     rig.drop_held();
+    rig.pass(29 * SECOND);
+    assert_eq!(rig.result(late), None);
     rig.pass(SECOND);
     assert_eq!(rig.result(late), TIMED_OUT);
     rig.resume();
@@ -127,9 +129,7 @@ fn a_lock_survives_the_expiry_of_the_session_that_reclaims_it() {
         leave(&mut rig);
         let [reclaim] = rig.held();
         if is_executed {
-            // Its result does not outlast the session, so no record has it.
             rig.execute(reclaim);
-            rig.requests[reclaim].result = None;
         }
         rig.expire_session(0);
         rig.resume();
@@ -154,11 +154,13 @@ fn locks_that_the_mount_had_granted_itself_come_back_unless_one_of_these_files_w
 
 #[test]
 fn a_mount_that_has_the_file_in_a_delegation_returns_it_for_the_reclaim() {
-    for rounds in [0, 3] {
+    let own = byte(0, 1);
+    for (own, rounds, is_kept) in [(shared(own), 0, true), (shared(own), 3, false), (own, 3, true)]
+    {
         let mut rig = Rig::holders(2);
         let top = attributes(rig.call(0, plain(mkdir("d")))).ino;
         let file = rig.create(0, top, "a");
-        assert_eq!(rig.call(0, file.lock(1)), DONE);
+        assert_eq!(rig.call(0, file.set_lock(own, false)), DONE);
         leave(&mut rig);
         rig.pass(60 * SECOND);
         let other = rig.open(1, file.ino);
@@ -166,14 +168,14 @@ fn a_mount_that_has_the_file_in_a_delegation_returns_it_for_the_reclaim() {
             rig.call(1, other.write("text")).unwrap();
             assert!(rig.requests.len() < 1000, "it gets no delegation");
         }
-        // After these, its locks are in custody, where the replicas do not see them.
+        // After these it asks for custody, where the replicas would not see its locks.
         for _ in 0..rounds {
             assert_eq!(rig.call(1, other.set_lock(byte(5, 7), false)), DONE);
         }
         rig.resume();
         rig.pass(SECOND);
-        assert_eq!(keeps(&rig, file), rounds == 0);
-        assert_eq!(rig.call(1, other.lock(7)), if rounds == 0 { EAGAIN } else { DONE });
+        assert_eq!((rig.sent(kind!(TakeCustody)), keeps(&rig, file)), (rounds / 3, is_kept));
+        assert_eq!(rig.call(1, other.lock(7)), if is_kept { EAGAIN } else { DONE });
     }
 }
 
@@ -183,7 +185,12 @@ fn the_user_of_a_lost_exclusive_lock_changes_nothing_until_it_would_have_ended()
         let credentials = Credentials { uid, ..Credentials::default() };
         rig.call(0, FileCall::Plain(Call { credentials, operation: mkdir(name) })).err()
     };
-    for is_last_close in [false, true] {
+    let ends: [fn(&mut Rig, File); 3] = [
+        Rig::close,
+        |rig, file| assert_eq!(rig.call(0, file.flush(1)), DONE),
+        |rig, file| assert_eq!(rig.call(0, file.unlock(1)), DONE),
+    ];
+    for end in ends {
         let (mut rig, file) = locked();
         let set = SetAttributes { mode: Some(0o777), ..SetAttributes::default() };
         rig.outside(Operation::Setattr { ino: ROOT, set, open: false }).unwrap();
@@ -191,13 +198,11 @@ fn the_user_of_a_lost_exclusive_lock_changes_nothing_until_it_would_have_ended()
         rig.lose_session(0);
         assert_eq!(rig.mounts[0].notices[0], Notice::UserStopped { ino: file.ino, uid: 0, pid: 1 });
         assert_eq!(rig.call(0, other.write("text")), EIO);
-        assert_eq!([other.sync(), file.flush(2)].map(|call| rig.call(0, call)), [DONE; 2]);
+        let elsewhere = file.set_lock(Lock { kind: LockKind::Unlock, ..byte(1, 1) }, false);
+        let harmless = [other.sync(), file.flush(2), file.unlock(2), elsewhere];
+        assert_eq!(harmless.map(|call| rig.call(0, call)), [DONE; 4]);
         assert_eq!([make(&mut rig, 0, "c"), make(&mut rig, 5, "d")], [Some(Errno::EIO), None]);
-        if is_last_close {
-            rig.close(file);
-        } else {
-            rig.call(0, file.flush(1)).unwrap();
-        }
+        end(&mut rig, file);
         assert_eq!(make(&mut rig, 0, "c"), None);
     }
 }
@@ -210,4 +215,31 @@ fn a_lost_shared_lock_stops_nobody() {
     rig.lose_session(0);
     assert_eq!(rig.mounts[0].notices, [Notice::LocksLost(1)]);
     rig.create(0, ROOT, "b");
+}
+
+#[test]
+fn an_unlock_whose_reply_was_lost_loses_no_lock() {
+    let (mut rig, file) = locked();
+    let other = rig.create(0, ROOT, "b");
+    rig.hold(kind!(SetLockOf));
+    let unlocking = rig.start(0, file.unlock(1));
+    let [unlock] = rig.held();
+    rig.execute(unlock);
+    leave(&mut rig);
+    rig.resume();
+    assert_eq!(rig.outcome(unlocking), DONE);
+    assert_eq!(rig.mounts[0].notices, []);
+    rig.call(0, other.write("text")).expect("nobody has asked for the lock");
+}
+
+#[test]
+fn an_unlock_that_has_returned_stops_nobody() {
+    let (mut rig, file) = locked();
+    let other = rig.create(0, ROOT, "b");
+    rig.hold(kind!(ReleaseLocks));
+    // The process closes its descriptor. A child still has the handle, but never had the lock.
+    let closing = rig.start(0, file.flush(1));
+    rig.expire_and_contest(0, file.ino);
+    assert!(rig.result(closing).is_some());
+    rig.call(0, other.write("text")).expect("the lock would have ended with that close");
 }

@@ -261,9 +261,11 @@ impl Response {
             | Self::Replayed { .. }
             | Self::LaneReplayed { .. }
             | Self::Requested { .. }
-            | Self::Level { .. } => true,
+            | Self::Level { .. }
+            // Or its client would try to reclaim the lock that it has released.
+            | Self::Locked { any: false } => true,
             // These end with the session.
-            Self::Locked { .. }
+            Self::Locked { any: true }
             | Self::Waiting
             | Self::Asked { .. }
             | Self::Unlinked { .. }

@@ -234,10 +234,12 @@ impl Step<'_> {
         let (mut files, mut owners) = (BTreeSet::new(), Vec::new());
         for (&owner, known) in locks.owners.iter_mut().filter(|it| !kept.contains(&it.0.ino)) {
             files.extend((known.was_granted && !known.handles.is_empty()).then_some(owner.ino));
+            let unlocks = locks.unlocks.values().filter(|unlock| unlock.owner == owner);
+            unlocks.for_each(|unlock| known.exclusive.unlock(&unlock.call.operation));
             for open in known.handles.iter().filter(|_| stops && !known.exclusive.is_empty()) {
                 let Some(handle) = open_files.handles.get(open) else { continue };
                 let (ino, uid, pid) = (owner.ino, handle.who.uid, known.pid);
-                locks.forfeits.add(*open, owner, uid);
+                locks.forfeits.add((owner, *open), uid, known.exclusive.clone());
                 notices.push_back(Notice::UserStopped { ino, uid, pid });
             }
             (known.may_hold, known.was_granted) = (false, false);

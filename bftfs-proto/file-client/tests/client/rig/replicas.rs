@@ -5,6 +5,7 @@ use std::mem;
 use bftfs_fs::{Ino, Lock, LockClass, LockKind, Operation, Outcome, check, decode_outcome};
 use bftfs_proto::caching::Caching as _;
 use bftfs_proto::client::{ClientEvent, Failure, How};
+use bftfs_proto::service::Service as _;
 use bftfs_proto::types::{ClientId, Object, ReplicaId, SessionId};
 use bytes::Bytes;
 
@@ -115,12 +116,15 @@ impl Rig {
         self.end_session(at, false);
     }
 
-    /// The same with a record: those that were executed get their answers, and the others go on.
+    /// The same with a record: those with a lasting effect get their answers, and the others go on.
     pub(crate) fn expire_session(&mut self, at: usize) {
         for id in self.all_held() {
-            if let Some(result) = self.requests[id].result.clone() {
+            let lasts = |result: &Bytes| self.host.service.is_lasting(result);
+            let result = self.requests[id].result.clone();
+            if let Some(result) = result.filter(|result| result.as_ref().is_ok_and(lasts)) {
                 self.end(id, result);
             } else if self.requests[id].at == at {
+                self.requests[id].result = None;
                 self.states.insert(id, State::Queued);
             }
         }

@@ -207,7 +207,7 @@ impl Writer<'_> {
     /// be repeated if its answer is lost.
     pub(crate) fn take_custody(&mut self, ino: Ino) -> Outcome {
         let files = self.reader().own_custody(ino).or_else(|| {
-            self.reader().vacant_custody(ino).filter(|files| self.void_expired_within(files))
+            self.reader().vacant_custody(ino).filter(|files| self.void_expired_within(files, true))
         });
         let files = files.ok_or(Errno::EAGAIN)?;
         let locks = LockTable(self.reader().locks_within(&files).collect());
@@ -251,7 +251,7 @@ impl Writer<'_> {
         }
     }
 
-    /// Gives this session the custody that an earlier one of its client had, if it can have one more.
+    /// Gives this session the custody that an earlier one of its client had, if it has room.
     pub(super) fn restore_custody(&mut self, files: RangeInclusive<Ino>) {
         if self.own_custodies().len() < CUSTODIES_MAX {
             let (first, last) = files.into_inner();

@@ -148,15 +148,22 @@ impl Writer<'_> {
     }
 
     /// Voids the records of files whose locks go into custody, within the limit of this operation.
-    /// Returns whether none is left.
-    pub(super) fn void_expired_within(&mut self, files: &RangeInclusive<Ino>) -> bool {
+    /// Returns whether none is left. A new custody only saves time, so it spares exclusive locks,
+    /// whose loss would stop their user.
+    pub(super) fn void_expired_within(
+        &mut self,
+        files: &RangeInclusive<Ino>,
+        is_new: bool,
+    ) -> bool {
         if !self.keeps_expired() {
             return true;
         }
         let [from, below] = [*files.start(), Ino(files.end().0 + 1)].map(locks_key);
         while let Some((key, _)) = self.tree.range(&from, &below).next() {
             let ino = layout::number_of(key).expect("the key of a record has a number");
-            if !self.may_remove() {
+            let is_exclusive = |claim: &Claim| claim.sort.exclusive;
+            let is_spared = is_new && FileLocks::load(self.tree, key).held.iter().any(is_exclusive);
+            if is_spared || !self.may_remove() {
                 return false;
             }
             self.removals = self.removals.saturating_sub(FILE_COST);
@@ -216,7 +223,7 @@ impl Writer<'_> {
         self.reader().as_holder(ino).check_reach(ino)?;
         let unswept = self.reader().locks_within(&files).map(|(ino, _)| ino).collect::<Vec<_>>();
         unswept.into_iter().for_each(|ino| self.release_closed(session, ino));
-        if !self.void_expired_within(&files) {
+        if !self.void_expired_within(&files, false) {
             return Err(Errno::EBUSY);
         }
         self.restore_custody(files);

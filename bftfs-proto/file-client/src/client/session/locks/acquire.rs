@@ -114,6 +114,7 @@ impl Step<'_> {
         let (ino, who) = (handle.ino, handle.who.clone());
         let owner = Owner { ino, number: lock.owner };
         if lock.kind == LockKind::Unlock {
+            self.session.locks.forfeits.unlock(owner, (lock, class));
             let unlock = call_of(&who, Operation::SetLockOf { ino, lock, wait, class });
             return self.start_unlock(ticket, owner, unlock);
         }

@@ -2,11 +2,11 @@
 
 use alloc::vec::Vec;
 
-use bftfs_fs::{Lock, LockClass, LockKind};
+use bftfs_fs::{Lock, LockClass, LockKind, Operation};
 
 /// First and last bytes. Those of one class do not touch, so there are no more than the replicas
 /// allow.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Exclusive(Vec<(LockClass, u64, u64)>);
 
 impl Exclusive {
@@ -23,6 +23,15 @@ impl Exclusive {
         } else {
             self.0.extend((first < start).then(|| (class, first, start - 1)));
             self.0.extend((end < last).then(|| (class, end + 1, last)));
+        }
+    }
+
+    /// Removes the bytes that an operation releases.
+    pub(super) fn unlock(&mut self, operation: &Operation) {
+        if let Operation::ReleaseLocks { .. } = operation {
+            self.clear();
+        } else if let Operation::SetLockOf { lock, class, .. } = *operation {
+            self.set((lock, class));
         }
     }
 

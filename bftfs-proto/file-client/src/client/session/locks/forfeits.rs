@@ -5,31 +5,44 @@
 
 use alloc::collections::BTreeMap;
 
+use bftfs_fs::{Lock, LockClass};
+
 use crate::client::calls::OpenId;
 
 use super::Owner;
+use super::exclusive::Exclusive;
 
-/// The handles through which the locks were taken, with their owners, and the users who opened them.
+/// By owner and by the handle through which they were taken: who opened that, and the bytes.
 #[derive(Debug, Default)]
-pub(in crate::client::session) struct Forfeits(BTreeMap<(OpenId, Owner), u32>);
+pub(in crate::client::session) struct Forfeits(BTreeMap<(Owner, OpenId), (u32, Exclusive)>);
 
 impl Forfeits {
-    pub(super) fn add(&mut self, open: OpenId, owner: Owner, uid: u32) {
-        self.0.insert((open, owner), uid);
+    pub(super) fn add(&mut self, holder: (Owner, OpenId), uid: u32, bytes: Exclusive) {
+        self.0.insert(holder, (uid, bytes));
     }
 
     /// Whether the changes of this user fail.
     pub(in crate::client::session) fn stop(&self, uid: u32) -> bool {
-        self.0.values().any(|user| *user == uid)
+        self.0.values().any(|(user, _)| *user == uid)
     }
 
-    /// The last descriptor of a handle is closed.
-    pub(super) fn end_handle(&mut self, closed: OpenId) {
-        self.0.retain(|(open, _), _| *open != closed);
+    /// An owner unlocks some bytes.
+    pub(super) fn unlock(&mut self, by: Owner, unlock: (Lock, LockClass)) {
+        self.0.retain(|(owner, _), (_, bytes)| {
+            if *owner == by {
+                bytes.set(unlock);
+            }
+            !bytes.is_empty()
+        });
     }
 
     /// A process closes any descriptor of the file, which ends its POSIX locks.
     pub(super) fn end_owner(&mut self, process: Owner) {
-        self.0.retain(|(_, owner), _| *owner != process);
+        self.0.retain(|(owner, _), _| *owner != process);
+    }
+
+    /// The last descriptor of a handle is closed.
+    pub(super) fn end_handle(&mut self, closed: OpenId) {
+        self.0.retain(|(_, open), _| *open != closed);
     }
 }

@@ -17,8 +17,8 @@ use super::{Asked, Close, Due, Owner, of_file};
 /// An operation that ends locks or a wait.
 #[derive(Debug)]
 pub(super) struct Unlock {
-    owner: Owner,
-    call: Call,
+    pub(super) owner: Owner,
+    pub(super) call: Call,
     /// The call that waits for it.
     ticket: Option<u64>,
 }
@@ -95,12 +95,8 @@ impl Step<'_> {
         // Its program goes on relying on the lock.
         let is_refused =
             ticket.is_some() && matches!(answer, Ok(Err(Errno::EINVAL | Errno::ENOLCK)));
-        if let Operation::ReleaseLocks { .. } = call.operation {
-            known.exclusive.clear();
-        } else if let Operation::SetLockOf { lock, class, .. } = call.operation
-            && !is_refused
-        {
-            known.exclusive.set((lock, class));
+        if !is_refused || !matches!(call.operation, Operation::SetLockOf { .. }) {
+            known.exclusive.unlock(&call.operation);
         }
         match answer {
             Ok(Ok(Response::Locked { any: true })) => known.may_have_gained(),
