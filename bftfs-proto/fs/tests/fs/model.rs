@@ -143,6 +143,7 @@ pub(super) fn aim(operation: &mut Operation, model: &Reference) {
         | Operation::DoubtLocks { .. }
         | Operation::ConfirmLocks { .. }
         | Operation::TakeCustody { .. }
+        | Operation::ReclaimLocks { .. }
         | Operation::ReturnCustody { .. }
         | Operation::Tmpfile { .. }
         | Operation::Accessed { .. }
