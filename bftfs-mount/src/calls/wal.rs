@@ -55,7 +55,8 @@ impl Volume {
             call.finish(claimed);
         };
         if writes {
-            let claim = FileCall::Lock { open: file.open, lock: CLAIM, class, wait: false };
+            let lock = Lock { pid: lock.pid, ..CLAIM };
+            let claim = FileCall::Lock { open: file.open, lock, class, wait: false };
             return self.session().start(claim, call, next);
         }
         // A reader may not take the lock, and changes nothing.

@@ -10,9 +10,10 @@
 mod check;
 
 use std::cell::LazyCell;
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
@@ -39,16 +40,20 @@ const DESCRIPTORS_MAX: usize = 256;
 pub(super) struct Refresher {
     volume: Volume,
     kernel: Kernel,
+    is_stopped: AtomicBool,
 }
 
 impl Refresher {
     pub(super) fn start(volume: Volume, kernel: Kernel) -> Arc<Self> {
-        let refresher = Arc::new(Self { volume, kernel });
+        let refresher = Arc::new(Self { volume, kernel, is_stopped: false.into() });
         refresher.tick();
         refresher
     }
 
     fn tick(self: &Arc<Self>) {
+        if self.is_stopped.load(Ordering::Relaxed) {
+            return;
+        }
         let mut files = self.doubtful(self.volume.mapped().refreshes());
         // With `-o actimeo`, a size may be old.
         let keeps_sizes = self.volume.attribute_cache().is_on();
@@ -103,7 +108,7 @@ impl Refresher {
     fn grant(self: &Arc<Self>, locked: Ino, process: Requester, call: Completion<()>) {
         let all = self.volume.mapped().refreshes();
         let files = self.doubtful(all.clone());
-        if files.is_empty() && !all.iter().any(|file| file.lock().has_shrunk) {
+        if files.is_empty() && !all.iter().any(|file| file.lock().needs_stat) {
             return call.finish(Ok(()));
         }
         if call.set_interruptible(false) {
@@ -111,7 +116,7 @@ impl Refresher {
         }
         let others: HashSet<_> = files.iter().map(|it| it.ino).filter(|it| *it != locked).collect();
         let this = Arc::clone(self);
-        let waiter = Waiter::new(Completion::new(move |_| this.shrink(&all, process, call)));
+        let waiter = Waiter::new(Completion::new(move |_| this.stat(&all, process, call)));
         let this = Arc::clone(self);
         let check = move |open: &HashSet<Ino>| {
             for file in files {
@@ -124,23 +129,24 @@ impl Refresher {
         if others.is_empty() {
             return check(&others);
         }
-        self.kernel.aside(move |_| {
-            let open = descriptors(&others, process).map(|it| it.into_keys().collect());
+        self.kernel.aside(move |kernel| {
+            let open = descriptors(kernel, &others, process);
+            let open = open.map(|open| open.into_iter().map(|(ino, _)| ino).collect());
             check(&open.unwrap_or(others));
         });
     }
 
-    /// Finishes `call` when the kernel knows the size of the files of a process that have shrunk.
-    /// Only a stat lowers it, and only that process's descriptor is sure to lead to the file.
-    fn shrink(&self, files: &[Arc<Refresh>], process: Requester, call: Completion<()>) {
-        let shrunk: HashSet<_> =
-            files.iter().filter(|it| it.lock().has_shrunk).map(|it| it.ino).collect();
-        if shrunk.is_empty() || self.kernel.last_pages.is_ending() {
+    /// Finishes `call` when the kernel knows the size of the files of a process that need a stat,
+    /// such as those that have shrunk. Only that process's descriptor is sure to lead to the file.
+    fn stat(&self, files: &[Arc<Refresh>], process: Requester, call: Completion<()>) {
+        let unsure: HashSet<_> =
+            files.iter().filter(|it| it.lock().needs_stat).map(|it| it.ino).collect();
+        if unsure.is_empty() || self.kernel.last_pages.is_ending() {
             return call.finish(Ok(()));
         }
         let waiter = Waiter::new(call);
         self.kernel.aside(move |kernel| {
-            for descriptor in descriptors(&shrunk, process).unwrap_or_default().into_values() {
+            for (_, descriptor) in descriptors(kernel, &unsure, process).unwrap_or_default() {
                 kernel.post_sentinel();
                 let _seen = fs::metadata(descriptor);
             }
@@ -149,12 +155,20 @@ impl Refresher {
     }
 }
 
-/// A path to each of these files that a process may have open (`proc_pid_fdinfo(5)`). `None` if
+/// The descriptors that a process may have of these files (`proc_pid_fdinfo(5)`). `None` if
 /// they are unknown. It may wait for a page of the mount, as for the buffer of an `epoll_wait`.
-fn descriptors(files: &HashSet<Ino>, process: Requester) -> Option<HashMap<Ino, PathBuf>> {
-    let (mut open, folder) = (HashMap::new(), PathBuf::from(format!("/proc/{}", process.pid)));
+fn descriptors(
+    kernel: &Kernel,
+    files: &HashSet<Ino>,
+    process: Requester,
+) -> Option<Vec<(Ino, PathBuf)>> {
+    let (mut open, folder) = (Vec::new(), PathBuf::from(format!("/proc/{}", process.pid)));
     let mounts = LazyCell::new(|| mount_table::entries().unwrap_or_default());
-    let is_foreign = |id| mounts.iter().any(|it| it.id == id && !it.kind.starts_with(b"fuse"));
+    // A mount of another namespace may be this one.
+    let is_foreign = |id| {
+        let own = mounts.iter().rfind(|it| Some(&*it.point) == kernel.point());
+        own.is_some_and(|own| mounts.iter().any(|it| it.id == id && it.device != own.device))
+    };
     for (count, entry) in fs::read_dir(folder.join("fdinfo")).ok()?.enumerate() {
         let entry = entry.ok().filter(|_| count < DESCRIPTORS_MAX)?;
         let text = match fs::read(entry.path()) {
@@ -165,13 +179,18 @@ fn descriptors(files: &HashSet<Ino>, process: Requester) -> Option<HashMap<Ino, 
         let number = |key| text.lines().find_map(|it| it.strip_prefix(key)?.trim().parse().ok());
         let ino = Ino(number("ino:")?);
         if files.contains(&ino) && !is_foreign(number("mnt_id:")?) {
-            open.insert(ino, folder.join("fd").join(entry.file_name()));
+            open.push((ino, folder.join("fd").join(entry.file_name())));
         }
     }
     Some(open)
 }
 
 impl Fuse {
+    /// From now on only calls refresh open files. For tests in which time alone must do nothing.
+    pub fn stop_ticks(&self) {
+        self.refresher.is_stopped.store(true, Ordering::Relaxed);
+    }
+
     /// A call of `process` that sets this lock.
     pub(super) fn refreshing(
         &self,
@@ -242,7 +261,7 @@ impl Fuse {
             let mut state = file.lock();
             let is_crossed =
                 state.is_notifying || state.notified.is_some_and(|it| asked < it + TRANSIT);
-            state.has_shrunk &= is_crossed || result.is_err();
+            state.needs_stat &= is_crossed || result.is_err();
             drop(state);
             let floor = is_crossed.then(|| refresher.volume.mapped().size(&file)).flatten();
             if result.is_ok_and(|now| floor.is_some_and(|size| size.floor <= now.size)) {

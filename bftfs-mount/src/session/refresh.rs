@@ -54,8 +54,8 @@ pub(crate) struct State {
     pub(crate) watch: Option<Arc<ChangeWatch>>,
     /// The kernel has filled a page since the last drop began.
     pub(crate) has_pages: bool,
-    /// The kernel's size may be too large.
-    pub(crate) has_shrunk: bool,
+    /// The kernel's size may be wrong, and no notification can mend it.
+    pub(crate) needs_stat: bool,
     /// The handles through which a lock keeps all other mounts from using the file.
     pub(crate) claims: Vec<u64>,
     /// When the last check began.
@@ -92,7 +92,7 @@ impl Refresh {
             seen: Some(*seen),
             watch: watch.map(Arc::new),
             has_pages: false,
-            has_shrunk: false,
+            needs_stat: false,
             claims: Vec::new(),
             checked: Instant::now(),
             is_notifying: false,

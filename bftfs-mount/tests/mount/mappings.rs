@@ -350,8 +350,9 @@ fn a_lock_shows_that_a_file_has_shrunk() {
     let double = Double::default();
     let ((here, _), there) = (Mounted::by_default(&double), Mounted::new(&double, Mode::Relatime));
     fs::write(here.at("f"), [b'o'; 20]).expect("write");
-    let file = open(&here.at("f"));
-    open(&there.at("f")).set_len(2).expect("cut");
+    // Both have one inode number.
+    let (file, other) = (open(&here.at("f")), open(&there.at("f")));
+    other.set_len(2).expect("cut");
     file.lock().expect("flock");
     assert_eq!(pwritev2(&file, &[IoSlice::new(b"new")], 0, ReadWriteFlags::APPEND), Ok(3));
     assert_eq!(fs::read(there.at("f")).expect("read"), b"oonew");

@@ -166,6 +166,9 @@ impl Mounted {
             Volume::with_actimeo(behind.clone(), options.policy(mode), actimeo, KEPT_BYTES);
         let (point, stats) = (tempfile::tempdir().expect("a directory"), Arc::<Stats>::default());
         let fuse = Fuse::new(volume.clone(), Arc::clone(&stats), || {});
+        if commit_nanos == Some(DAY_NANOS) {
+            fuse.stop_ticks();
+        }
         let session = mountpoint::mount(point.path(), &options, mode, fuse).expect("mounts");
         let (session, path) = (Some(thread::spawn(move || session.run())), point.path().to_owned());
         Self { point, path, existing: None, session, behind, stats, volume, replicas }

@@ -93,7 +93,7 @@ impl Check {
         let watch = volume.connection().host(|host, _| host.watch_file(&who, &now));
         let found = Found { attributes: Some(now), watch, last: None };
         let Some(size) = volume.mapped().size(&self.file) else { return };
-        self.file.lock().has_shrunk |= now.size < size.likely();
+        self.file.lock().needs_stat |= now.size < size.likely();
         if now.size <= size.floor {
             return self.tell(found);
         }
@@ -183,20 +183,19 @@ impl Check {
 
     /// Raises the kernel's size. Only storing a byte does that.
     fn grow(&self, size: u64, last: u8) -> bool {
-        let Refresher { volume, kernel } = &*self.refresher;
+        let Refresher { volume, kernel, .. } = &*self.refresher;
         let (ino, node) = (self.file.ino, INodeNo(self.file.ino.0));
         // A truncation here may have come after the attributes.
         let Some(known) = volume.mapped().size(&self.file).filter(|it| it.cuts == self.cuts) else {
             return false;
         };
         // If the kernel knows of that byte, a mapping may have changed it.
-        let is_told = known.told.is_some_and(|(told, _)| told >= size);
-        let is_in_use = is_told && volume.mapped().is_mapped(ino) && self.file.lock().has_pages;
-        volume.follow_kernel(ino.0, |pages| pages.written(size));
-        volume.attribute_cache().extended(ino, size);
-        if is_in_use {
+        if known.told.is_some_and(|(told, _)| told >= size) && volume.mapped().is_mapped(ino) {
+            self.file.lock().needs_stat = true;
             return true;
         }
+        volume.follow_kernel(ino.0, |pages| pages.written(size));
+        volume.attribute_cache().extended(ino, size);
         // Until the drop, a page may have anything beyond the old end.
         let old = known.likely().min(size - 1);
         volume.follow_kernel(ino.0, |pages| pages.ignore(old..size));
