@@ -2,8 +2,8 @@
 
 use bftfs_fs::history::HistoryChange;
 use bftfs_fs::{
-    Allocation, Errno, FileSystem, Ino, LEVEL, LockKind, Operation, Outcome, ROOT, Response,
-    SetAttributes, Touch,
+    Allocation, Errno, FileSystem, Ino, LEVEL, LockKind, Operation, ROOT, Response, SetAttributes,
+    Touch,
 };
 use bftfs_proto::Tree;
 use bftfs_proto::message::{Data, Message};
@@ -116,12 +116,14 @@ fn control_nobody_lies_about_the_block() {
 }
 
 /// A mount has a lock when all links fail, and its own comes back later than the others. Takes the
-/// seconds of the outage, of that delay, and until another mount locks. Returns the result of that.
-fn lock_after_outage([outage, delay, calm]: [u64; 3]) -> Outcome {
+/// seconds of the outage, of that delay, and until another mount is refused the lock. Returns
+/// whether the mount is still in its session.
+fn session_survives([outage, delay, calm]: [u64; 3]) -> bool {
     let net = &mut Net::new(4);
     let (holder, rival) = (net.default_mount(1), net.default_mount(2));
     let (own, same) = (net.open(holder, ROOT, "lock"), net.open(rival, ROOT, "lock"));
     net.lock(own, LockKind::Write).unwrap();
+    let session = net.users[holder].host.client.session();
     net.run(29 * SECOND);
     net.lose(|_| true);
     net.run(outage * SECOND);
@@ -129,18 +131,19 @@ fn lock_after_outage([outage, delay, calm]: [u64; 3]) -> Outcome {
     net.run(delay * SECOND);
     net.heal();
     net.run(calm * SECOND);
-    net.lock(same, LockKind::Write)
+    assert_eq!(net.lock(same, LockKind::Write), Err(Errno::EAGAIN));
+    net.users[holder].host.client.session() == session
 }
 
 /// An unused session is closed within 150 s.
 #[test]
 fn an_outage_closes_no_session() {
-    assert_eq!(lock_after_outage([150, 40, 5]), Err(Errno::EAGAIN));
+    assert!(session_survives([150, 40, 5]));
 }
 
 #[test]
-fn control_the_mount_stays_away() {
-    lock_after_outage([150, 120, 5]).unwrap();
+fn control_a_mount_that_stays_away_reclaims_its_lock_in_another_session() {
+    assert!(!session_survives([150, 120, 5]));
 }
 
 mod long {
@@ -153,6 +156,6 @@ mod long {
 
     #[test]
     fn an_outage_of_ten_minutes_closes_no_session() {
-        assert_eq!(lock_after_outage([600, 40, 120]), Err(Errno::EAGAIN));
+        assert!(session_survives([600, 40, 120]));
     }
 }
