@@ -45,7 +45,7 @@ impl Volume {
         let (ino, who) = (Ino(ino), self.credentials(process));
         let operation = Operation::Open { ino, mask: how.mask, truncate: how.truncate };
         self.open_by((process.pid, who), operation, how, call, move |call, opened| {
-            call.finish(opened.map(pick))
+            call.finish(opened.map(pick));
         });
         self.inner.lookups.end(process);
     }
@@ -100,7 +100,7 @@ impl Volume {
                     volume.explain_stale(who, parent, call);
                 }
                 opened => {
-                    call.finish(opened.inspect(|opened| volume.note_creator(process, opened)))
+                    call.finish(opened.inspect(|opened| volume.note_creator(process, opened)));
                 }
             }
         });

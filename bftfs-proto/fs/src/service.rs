@@ -179,7 +179,7 @@ impl Service for FileSystem {
         time: Wall,
         nudges: &mut Vec<Nudge>,
     ) {
-        self.act_for(state, (ClientId(0), session), time, nudges, |writer| {
+        self.act_for(state, (ClientId(0), session), time, nudges, |mut writer| {
             writer.close_session();
             writer.forget_report();
             writer.sweep();
@@ -193,12 +193,12 @@ impl Service for FileSystem {
         time: Wall,
         nudges: &mut Vec<Nudge>,
     ) {
-        self.act_for(state, owner, time, nudges, |writer| writer.expire_session());
+        self.act_for(state, owner, time, nudges, |mut writer| writer.expire_session());
     }
 
     fn session_forgotten(&self, state: &mut Tree, session: SessionId) {
         let owner = (ClientId(0), session);
-        self.act_for(state, owner, Wall(0), &mut Vec::new(), |writer| writer.forget_session());
+        self.act_for(state, owner, Wall(0), &mut Vec::new(), |mut writer| writer.forget_session());
     }
 
     fn is_lasting(&self, result: &Bytes) -> bool {
@@ -257,9 +257,9 @@ impl FileSystem {
         (client, session): (ClientId, SessionId),
         time: Wall,
         nudges: &mut Vec<Nudge>,
-        act: impl FnOnce(&mut Writer<'_>),
+        act: impl FnOnce(Writer<'_>),
     ) {
-        act(&mut Writer {
+        act(Writer {
             removals: REMOVED_BLOCKS_MAX,
             began: state.steps(),
             balance: None,

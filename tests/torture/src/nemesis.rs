@@ -74,7 +74,8 @@ impl<'a> Nemesis<'a> {
                     self.round.has_killed.store(true, Ordering::Relaxed);
                     self.disable(host, Means::Cut)?;
                     let killed = self.round.change_unheard(&mut last, || cluster.kill(host));
-                    killed.and(self.bring_back(host, Means::Cut))?;
+                    let linked = self.bring_back(host, Means::Cut);
+                    killed.and(linked)?;
                     let _reserved = cluster.reserve_mount(mount);
                     self.pause(length_ms);
                     cluster.mount(mount)

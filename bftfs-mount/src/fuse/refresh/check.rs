@@ -48,7 +48,7 @@ impl Refresher {
         let cuts = size.map_or(0, |size| size.cuts);
         let check = Check { refresher: Arc::clone(self), file, demand, cuts };
         if size.is_some() && !self.kernel.last_pages.is_ending() {
-            check.ask(Operation::Getattr { ino }, Check::compare);
+            check.ask(Operation::Getattr { ino }, |check, found| check.compare(found.as_ref()));
         }
     }
 }
@@ -82,9 +82,9 @@ impl Check {
         }
     }
 
-    fn compare(self, outcome: Option<Outcome>) {
+    fn compare(self, outcome: Option<&Outcome>) {
         let now = match outcome {
-            Some(Ok(Response::Attributes(now))) => now,
+            Some(Ok(Response::Attributes(now))) => *now,
             // The file is gone, and its pages are all that is left of it.
             Some(Err(Errno::ESTALE)) => return,
             _ => return self.without_attributes(),

@@ -32,6 +32,12 @@ fn ordered_with(held: &Held, operation: &mut Operation) -> Vec<Ino> {
     files
 }
 
+/// What the log carries in place of the submission's call: a wider write, or one that stands in.
+fn logged_instead(call: &Call, widened: Option<Operation>, stands_in: bool) -> Option<Call> {
+    let operation = widened.or_else(|| stands_in.then(|| call.operation.clone()))?;
+    Some(Call { credentials: call.credentials.clone(), operation })
+}
+
 impl WriteBehind {
     /// Executes a change and logs it, once there is room for it. `call` is that of the submission,
     /// or a write in place of an allocation.
@@ -46,19 +52,14 @@ impl WriteBehind {
             return self.leave_to_replicas(last, submission);
         };
         let stands_in = discriminant(&call.operation) != discriminant(&submission.call.operation);
-        let widened = widened.or_else(|| stands_in.then(|| call.operation.clone()));
-        let widened =
-            widened.map(|operation| Call { credentials: call.credentials.clone(), operation });
+        let widened = logged_instead(&call, widened, stands_in);
         let bytes = widened.as_ref().map_or(submission.bytes, Call::encoded_len);
         // The replicas would refuse it in the log, and all changes after it.
         if bytes > CALL_BYTES_MAX || !call.operation.may_be_logged() {
             return self.leave_to_replicas(last, submission);
         }
-        let mut files = if self.settings.write_behind {
-            Vec::new()
-        } else {
-            ordered_with(held, &mut call.operation)
-        };
+        let waits = !self.settings.write_behind;
+        let mut files = if waits { ordered_with(held, &mut call.operation) } else { Vec::new() };
         let Some((lane, is_carried)) = self.find_room(&mut submission, &files, bytes) else {
             return self.block(submission);
         };
@@ -106,7 +107,7 @@ impl WriteBehind {
             files,
             made,
             is_durable,
-            awaited_by: (!returns_early && !self.settings.write_behind).then_some(ticket),
+            awaited_by: (waits && !returns_early).then_some(ticket),
             is_in_doubt: false,
         };
         (held.until, held.changes) = (position + 1, held.changes + 1);

@@ -171,7 +171,7 @@ impl Reclaim {
         };
         self.targets.insert(target, is_back);
         if is_back.is_none() {
-            self.due.get_or_insert(now.after(RETRY_NANOS));
+            self.due.get_or_insert_with(|| now.after(RETRY_NANOS));
         }
         false
     }

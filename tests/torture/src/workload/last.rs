@@ -74,7 +74,8 @@ impl Round {
             let threads = changes.iter_mut().map(|change| scope.spawn(|| self.change(change)));
             let threads = Vec::from_iter(threads);
             wait_until(UNHEARD, || threads.iter().all(ScopedJoinHandle::is_finished));
-            kill().and(join(threads).map(drop))
+            let (killed, joined) = (kill(), join(threads));
+            killed.and(joined).map(drop)
         })
     }
 

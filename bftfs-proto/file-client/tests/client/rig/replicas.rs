@@ -148,9 +148,9 @@ impl Rig {
         let new = SessionId(self.number());
         let old = mem::replace(&mut self.below(at).session, new);
         if is_settled {
-            self.host.expire(CLIENT, old)
+            self.host.expire(CLIENT, old);
         } else {
-            self.host.close(old)
+            self.host.close(old);
         }
         self.nudges.append(&mut self.host.nudges);
         self.invalidate();
