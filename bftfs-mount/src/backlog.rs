@@ -3,16 +3,14 @@
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
-use bftfs_fs::{Ino, RETURN_NANOS_MAX, WANTED_NANOS_MAX};
+use bftfs_fs::{RETURN_NANOS_MAX, WANTED_NANOS_MAX};
 
 use crate::fuse::{Extent, PageSink};
 use crate::rescue::{RescueStatus, Rescuer};
-use crate::session::Connection;
+use crate::session::{Connection, NO_FILE};
 
 /// How often a wait says how far it is.
 pub(crate) const TICK: Duration = Duration::from_secs(1);
-/// A flush of no file waits for all changes, and leaves earlier losses to be told to programs.
-pub(crate) const NO_FILE: Ino = Ino(0);
 /// How long a wait lasts without a quorum, if requests have no deadline.
 const PATIENCE: Duration = Duration::from_secs(30);
 /// How many rescue directories a message names.

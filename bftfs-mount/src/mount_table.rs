@@ -41,6 +41,11 @@ pub(crate) fn entries() -> io::Result<Vec<Entry>> {
     Ok(parse(&std::fs::read("/proc/self/mountinfo")?))
 }
 
+/// The last of these mounts on a path, which hides the earlier ones.
+pub(crate) fn topmost<'a>(entries: &'a [Entry], point: &Path) -> Option<&'a Entry> {
+    entries.iter().rfind(|entry| entry.point == point)
+}
+
 /// All FUSE mounts, the oldest first.
 pub(crate) fn all() -> io::Result<Vec<Mounted>> {
     Ok(entries()?.into_iter().filter_map(fuse).collect())

@@ -26,7 +26,7 @@ mod watch;
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock, mpsc};
+use std::sync::{Arc, OnceLock, Weak, mpsc};
 use std::time::{Duration, Instant};
 
 use bftfs_file_client::{FileCall, FileClient, ReadPolicy};
@@ -43,8 +43,11 @@ pub use mode::Mode;
 use drain::Drain;
 use gate::Gate;
 use timer::Timer;
-use watch::ThreadWatch;
+use watch::{ThreadWatch, Watched};
 use wire::Answer;
+
+/// A flush of no file waits for all changes, and leaves earlier losses to be told to programs.
+pub(crate) const NO_FILE: Ino = Ino(0);
 
 /// An error number as system calls return them.
 pub type Error = rustix::io::Errno;
@@ -148,7 +151,11 @@ impl Session {
             call.note_failure(result.as_ref().err().copied());
             next(call, wire::answer(result));
         });
-        // The process may have been killed before there was a ticket to withdraw.
+        self.note_sent(&caller, ticket);
+    }
+
+    /// The process may have been killed before there was a ticket to withdraw.
+    fn note_sent(&self, caller: &Weak<dyn Watched>, ticket: u64) {
         if caller.upgrade().is_some_and(|caller| !caller.sent(ticket)) {
             self.connection.withdraw(ticket);
         }
@@ -178,10 +185,8 @@ impl Session {
     /// file, so that earlier losses stay to be told: sync(2) discards errors.
     pub(crate) fn sync_all(&self, call: Completion<()>) {
         let caller = call.watched();
-        let ticket = self.connection.flush(Ino(0), move |it| call.finish(wire::answer(it)));
-        if caller.upgrade().is_some_and(|caller| !caller.sent(ticket)) {
-            self.connection.withdraw(ticket);
-        }
+        let ticket = self.connection.flush(NO_FILE, move |it| call.finish(wire::answer(it)));
+        self.note_sent(&caller, ticket);
     }
 
     /// Starts a wait for a lock, which a signal ends. An unmount does not wait for it.

@@ -14,8 +14,9 @@ use std::time::{Duration, Instant};
 use bftfs_file_client::BehindStatus;
 use parking_lot::Mutex;
 
-use crate::backlog::{Backlog, NO_FILE};
+use crate::backlog::Backlog;
 use crate::rescue::Rescuer;
+use crate::session::NO_FILE;
 
 /// How long changes may be unconfirmed before they are copied.
 const COPY_AFTER: Duration = Duration::from_secs(4);

@@ -79,7 +79,8 @@ impl Volume {
             && !self.is_past(ino)
     }
 
-    fn is_past(&self, ino: Ino) -> bool {
+    /// Whether a file belongs to a snapshot.
+    pub(super) fn is_past(&self, ino: Ino) -> bool {
         is_of_snapshots(ino) || self.connection().files(|files| files.is_in_snapshot(ino))
     }
 

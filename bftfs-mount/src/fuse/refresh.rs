@@ -166,7 +166,7 @@ fn descriptors(
     let mounts = LazyCell::new(|| mount_table::entries().unwrap_or_default());
     // A mount of another namespace may be this one.
     let is_foreign = |id| {
-        let own = mounts.iter().rfind(|it| Some(&*it.point) == kernel.point());
+        let own = kernel.point().and_then(|point| mount_table::topmost(&mounts, point));
         own.is_some_and(|own| mounts.iter().any(|it| it.id == id && it.device != own.device))
     };
     for (count, entry) in fs::read_dir(folder.join("fdinfo")).ok()?.enumerate() {

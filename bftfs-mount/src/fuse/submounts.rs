@@ -100,7 +100,7 @@ fn refuse_if_any_exists(
 /// The paths within the file system at `point` on which something is mounted, also by way of its
 /// bind mounts.
 fn submounts(mounts: &[Entry], point: &Path) -> Vec<PathBuf> {
-    let Some(own) = mounts.iter().rfind(|mount| mount.point == point) else { return Vec::new() };
+    let Some(own) = mount_table::topmost(mounts, point) else { return Vec::new() };
     let ours: Vec<_> = mounts.iter().filter(|mount| mount.device == own.device).collect();
     let within = |mount: &Entry| {
         let parent = ours.iter().find(|parent| parent.id == mount.parent)?;

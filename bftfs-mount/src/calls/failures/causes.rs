@@ -3,7 +3,7 @@
 use std::sync::mpsc;
 use std::time::Duration;
 
-use bftfs_file_client::{OpenId, is_of_snapshots};
+use bftfs_file_client::OpenId;
 use bftfs_fs::{Call, Errno, Operation, Outcome, ROOT, Response, Statistics};
 use bftfs_proto::client::{Failure, How};
 
@@ -22,8 +22,7 @@ impl Failed {
     /// The cause, if the mount knows it without asking.
     pub(super) fn known_cause(&self, volume: &Volume, failure: Option<Failure>) -> Option<String> {
         let (Attempt { process, handle, .. }, connection) = (&self.attempt, volume.connection());
-        let is_past =
-            |ino: &_| is_of_snapshots(*ino) || connection.files(|files| files.is_in_snapshot(*ino));
+        let is_past = |ino: &_| volume.is_past(*ino);
         let cause = match (self.error, failure) {
             (Error::IO | Error::ACCESS | Error::USERS, Some(why)) => return Some(why.to_string()),
             (Error::TIMEDOUT, _) => {

@@ -54,6 +54,11 @@ impl Table {
         self.places.get(place).copied().or_else(|| Some(self.left.get(place)?.node))
     }
 
+    /// Whether a lookup that came at the time `asked` may concern an entry that was just moved.
+    fn is_moving(&self, place: &Place, asked: Instant) -> bool {
+        self.left.get(place).is_some_and(|left| asked < left.since + MOVE_TIME)
+    }
+
     /// The last directory of a path that begins in `node`.
     fn deepest(&self, mut node: Node, path: &Path) -> Ino {
         for name in path {
@@ -89,7 +94,7 @@ impl Known {
         let table = self.table.lock();
         let former = table.node_at(place).filter(|node| Some(node.ino()) != found);
         let Some(former) = former else { return Stake::Nothing };
-        if table.left.get(place).is_some_and(|left| asked < left.since + MOVE_TIME) {
+        if table.is_moving(place, asked) {
             return Stake::Moving;
         }
         let Some(path) = table.path(place) else { return Stake::Nothing };
@@ -102,7 +107,7 @@ impl Known {
             return Stake::Mounts(directories);
         }
         // Another lookup may have moved them meanwhile.
-        if table.left.get(place).is_some_and(|left| asked < left.since + MOVE_TIME) {
+        if table.is_moving(place, asked) {
             return Stake::Moving;
         }
         table.left.remove(place);
