@@ -20,7 +20,7 @@ use crate::{CertsError, DAYS_MAX, client_ids, files, leaf_paths};
 /// The CA's certificate, in the cluster's directory.
 pub(crate) const CA_CERTIFICATE: &str = "ca.crt";
 /// The CA's private key, in the cluster's directory.
-const CA_KEY: &str = "ca.key";
+pub(crate) const CA_KEY: &str = "ca.key";
 /// The last line of each certificate in a file.
 const PEM_END: &str = "-----END CERTIFICATE-----";
 /// Days for which a CA is valid: longer than any certificate that it signs.

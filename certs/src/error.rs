@@ -98,8 +98,23 @@ pub enum CertsError {
         why: String,
     },
     /// Too few member files to tolerate a fault, or too many.
-    #[error("a joint cluster is founded from 4 to {REPLICAS_MAX} member files, not {0}")]
+    #[error(
+        "a joint cluster is founded from 4 to {REPLICAS_MAX} member files, not {0}. In a restore, \
+         --absent stands for an organisation that takes no part"
+    )]
     Founders(usize),
+    /// More absent organisations than a cluster of this size tolerates.
+    #[error(
+        "{absent} of {replicas} replicas are absent, but at most {} may be: get more member \
+         files, also from new organisations",
+        (replicas - 1) / 3
+    )]
+    Absent {
+        /// Number of absent replicas.
+        absent: usize,
+        /// Number of all replicas.
+        replicas: usize,
+    },
     /// An address that nobody can dial.
     #[error("{0} cannot be dialled: give the address at which the others reach the replica")]
     Undialable(SocketAddr),

@@ -2,11 +2,12 @@
 
 use std::path::Path;
 
-use bftfs_config::cluster_file::ClusterFile;
+use bftfs_config::cluster_file::{ClientMember, ClusterFile};
 use bftfs_config::identity::Certificate;
+use bftfs_proto::types::ClientId;
 
 use crate::files::{self, PUBLIC};
-use crate::restoring::{GIVE_UP, Restoring};
+use crate::restoring::GIVE_UP;
 use crate::{CertsError, former_cluster_path, joint};
 
 /// Replaces the file `cluster` with `restored`, and keeps the entry of the client with this
@@ -32,11 +33,12 @@ pub fn follow(
         return Ok(false);
     }
     if former_cluster_path(dir, &new.id).exists() {
-        let begun = Restoring::load(cluster)?.filter(|it| it.former.id == new.id);
-        let advice = begun.and_then(|it| it.way_back()).unwrap_or_else(|| {
-            format!("Ask for the present file. If the replicas still run with that id, {GIVE_UP}")
-        });
-        return Err(refuse(&format!("has an id that this machine has left. {advice}")));
+        let (kept, cluster) = (former_cluster_path(dir, &new.id), cluster.display());
+        return Err(refuse(&format!(
+            "has an id that this machine has left: ask for the present file. If the restore was \
+             given up, rename {} to {cluster}: {GIVE_UP}",
+            kept.display()
+        )));
     }
     let (hosts, key) = (new.hosts(), Certificate::load(certificate)?.key);
     let old = old.with_entry(certificate, key);
@@ -49,10 +51,17 @@ pub fn follow(
             let why = format!("is of no client in {}", cluster.display());
             return Err(CertsError::unusable(certificate, why));
         };
-        let displaced = new.clients.insert(*id, own.clone());
-        if new.is_joint() && (own.admin || displaced.is_some()) {
-            return Err(refuse("has no place for this client's key: ask to be admitted again"));
+        let is_appointed = |(other, it): (&ClientId, &ClientMember)| {
+            it.admin && (other == id || it.name == own.name)
+        };
+        if new.clients.iter().any(is_appointed) {
+            return Err(refuse(&format!(
+                "has a new key for the administrator {:?}: move this directory away, and use the \
+                 one with that key",
+                own.name
+            )));
         }
+        new.clients.insert(*id, ClientMember { admin: false, ..own.clone() });
     }
     let former = (former_cluster_path(dir, &old.id), files::read(cluster)?, PUBLIC);
     let text = ClusterFile { path: old.path, ca: old.ca, ..new }.to_toml_with(&hosts);

@@ -26,7 +26,7 @@ use crate::restoring::{NewKeys, copies};
 use crate::{CertsError, Key, Period, Subject, check_name, cluster_path, give_key, make_place};
 
 pub(crate) use founding::found_over;
-pub use founding::{Founding, found, make_member};
+pub use founding::{Founding, found, found_like, make_member};
 pub(crate) use member_file::Founder;
 
 /// Why such a cluster file is of no use for a restore.

@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
-use bftfs_certs::cluster_path;
 use bftfs_certs::joint::{self, Founding, fingerprint, is_waiting};
+use bftfs_certs::{cluster_path, former_cluster_path};
 use bftfs_config::cluster_file::{ClusterFile, Durability};
 use bftfs_config::hosts::{Host, Hosts, Place};
 use bftfs_config::identity::Certificate;
@@ -64,6 +64,7 @@ impl Member {
         }
         println!("Hand {} to the other founders. It is public; the keys stay here", path.display());
         println!("With the files of all, each of you runs: bftfs-certs found --name NAME FILE...");
+        println!("For a restore, give --like OLD in place of --name NAME");
         Ok(())
     }
 }
@@ -74,8 +75,8 @@ pub(crate) struct Found {
     #[arg(required = true, value_name = "FILE")]
     members: Vec<PathBuf>,
     /// The cluster's name
-    #[arg(long)]
-    name: String,
+    #[arg(long, required_unless_present = "like")]
+    name: Option<String>,
     /// What a vote must have reached before it is sent
     #[arg(long, value_enum, default_value_t)]
     durability: Durability,
@@ -91,24 +92,64 @@ pub(crate) struct Found {
     /// with their defaults]
     #[arg(long, value_parser = bftfs_config::input::parse_quota)]
     memory: Option<u64>,
+    /// For a restore: your own copy of the former cluster file, which gives the name and the
+    /// settings. It must not come from whoever keeps the backups
+    #[arg(long, value_name = "OLD")]
+    #[arg(conflicts_with_all = ["name", "durability", "capacity", "inodes", "memory"])]
+    like: Option<PathBuf>,
+    /// With --like: the id or the founder of a former replica whose organisation takes no part. Its
+    /// place is kept for `bftfs-node admin replica set`. May be repeated for up to f replicas
+    #[arg(long, value_name = "REPLICA", requires = "like", conflicts_with = "name")]
+    absent: Vec<String>,
     #[command(flatten)]
     machine: Machine,
 }
 
 impl Found {
     pub(crate) fn run(self) -> anyhow::Result<()> {
-        let Machine { dir, days } = &self.machine;
-        let mut founding = Founding::named(&self.name);
-        founding.durability = self.durability;
-        (founding.capacity_bytes, founding.capacity_inodes) = (self.capacity, self.inodes);
-        founding.memory_bytes = self.memory.unwrap_or_else(|| founding.metadata_bound());
-        joint::found(dir, &founding, &self.members, *days).context("no cluster was founded")?;
+        let dir = &self.machine.dir;
+        let old = self.like.as_deref().map(ClusterFile::load).transpose()?;
+        let file = self.found(old.as_ref()).context("no cluster was founded")?;
         show(dir)?;
+        let mut next = "bftfs-node format, and start the replica";
+        if let Some(old) = old {
+            next = "bftfs-node restore --from BACKUPS, or bftfs-node format --import ARCHIVE";
+            println!("{} proves the former backups", former_cluster_path(dir, &old.id).display());
+            let (now, before) = (file.count(), old.count());
+            if now < before {
+                eprintln!(
+                    "WARNING: the former cluster had {before} replicas, and this one has {now}. If \
+                     that is not meant, a member file or --absent is missing"
+                );
+            }
+        }
         if dir.join("replica.key").exists() {
-            println!("{COMPARE}.\nIf all are the same: bftfs-node format, and start the replica");
+            println!("{COMPARE}.\nIf all are the same: {next}");
         }
         Ok(())
     }
+
+    fn found(&self, old: Option<&ClusterFile>) -> anyhow::Result<ClusterFile> {
+        let Machine { dir, days } = &self.machine;
+        if let Some(old) = old {
+            let absent = self.absent.iter().map(|which| former_replica(old, which));
+            let absent = absent.collect::<anyhow::Result<Vec<_>>>()?;
+            return Ok(joint::found_like(dir, old, &self.members, &absent, *days)?);
+        }
+        let mut founding = Founding::named(self.name.as_deref().unwrap_or_default());
+        founding.durability = self.durability;
+        (founding.capacity_bytes, founding.capacity_inodes) = (self.capacity, self.inodes);
+        founding.memory_bytes = self.memory.unwrap_or_else(|| founding.metadata_bound());
+        Ok(joint::found(dir, &founding, &self.members, *days)?)
+    }
+}
+
+/// The replica of `old` with this id, or of the founder with this name.
+fn former_replica(old: &ClusterFile, which: &str) -> anyhow::Result<ReplicaId> {
+    let founded = || old.founders().into_iter().find(|(_, id)| old.clients[id].name == which);
+    which.parse().ok().map(ReplicaId).or_else(|| Some(founded()?.0)).with_context(|| {
+        format!("{} has no founder {which:?}: give --absent a replica's id", old.path.display())
+    })
 }
 
 #[derive(Args)]
@@ -182,10 +223,8 @@ pub(crate) fn show(dir: &Path) -> anyhow::Result<()> {
     let file = ClusterFile::load(&cluster_path(dir))?;
     let cluster = file.cluster();
     let own = ["replica.crt", "client.crt"].map(|name| Certificate::load(&dir.join(name)).ok());
-    let here = |key| match own.iter().flatten().find(|own| own.key == key) {
-        Some(own) => format!("\n    on this machine, valid {}", own.validity),
-        None => String::new(),
-    };
+    let is_here = |key| own.iter().flatten().any(|own| own.key == key);
+    let here = |key| if is_here(key) { "\n    on this machine" } else { "" };
     println!("joint cluster {:?} {}", file.name, file.id);
     println!("  {} replicas, {} of them may be faulty", cluster.n(), cluster.f());
     println!(
@@ -199,7 +238,11 @@ pub(crate) fn show(dir: &Path) -> anyhow::Result<()> {
     let hosts = file.hosts();
     for (id, it) in (0..).zip(&file.replicas) {
         let place = place(&hosts, id, it.address);
-        println!("  replica {id} at {place}, key {}{}", Digest(it.key.0), here(it.key));
+        if file.is_absent(ReplicaId(id)) {
+            println!("  replica {id} at {place} is absent: `admin replica set` fills its place");
+        } else {
+            println!("  replica {id} at {place}, key {}{}", Digest(it.key.0), here(it.key));
+        }
     }
     for (id, it) in &file.clients {
         let (name, founder) = (&it.name, if it.admin { ", founder" } else { "" });

@@ -17,6 +17,7 @@ mod error;
 mod files;
 mod follow;
 pub mod joint;
+mod like;
 pub mod lost_keys;
 mod plan;
 pub mod restoring;
@@ -41,6 +42,7 @@ pub use authority::{Authority, BACKDATING, Key, Period, Subject};
 pub use client_ids::allotted_id;
 pub use error::CertsError;
 pub use follow::follow;
+pub use like::{Refounding, former_cluster_path, former_cluster_paths, init_like, keeps_ca};
 pub use plan::{ClusterPlan, metadata_bound};
 
 /// Maximum number of days for which a certificate is valid.
@@ -433,12 +435,6 @@ fn copy_ca(dir: &Path, subject: &Subject) -> Result<(), CertsError> {
 #[must_use]
 pub fn cluster_path(dir: &Path) -> PathBuf {
     dir.join("cluster.toml")
-}
-
-/// Where [`renew_id`] keeps the cluster file with this id, which proves the backups of that time.
-#[must_use]
-pub fn former_cluster_path(dir: &Path, id: &Digest) -> PathBuf {
-    dir.join(format!("cluster-{}.toml", &id.to_string()[..12]))
 }
 
 /// The paths of the certificate and the key of `subject` in `dir`.

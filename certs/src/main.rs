@@ -1,5 +1,6 @@
 //! `bftfs-certs`: creates and shows the certificates of a cluster.
 
+mod init_command;
 mod joint_commands;
 mod restore_command;
 
@@ -12,17 +13,15 @@ use std::sync::atomic::AtomicBool;
 use anyhow::{Context as _, bail};
 use bftfs_certs::restoring::NewKeys;
 use bftfs_certs::{
-    ClusterPlan, Subject, add_client, check_renewed, cluster_path, finish_new_ca,
-    former_cluster_path, init_with_hosts, leaf_paths, make_client, metadata_bound, new_ca, renew,
-    renew_id, replace_key, replace_replica, subjects,
+    Subject, add_client, check_renewed, cluster_path, finish_new_ca, former_cluster_path,
+    leaf_paths, make_client, new_ca, renew, renew_id, replace_key, replace_replica, subjects,
 };
-use bftfs_config::cluster_file::{ClusterFile, Durability};
+use bftfs_config::cluster_file::ClusterFile;
 use bftfs_config::dir_option;
-use bftfs_config::hosts::{Hosts, Machine, Place};
+use bftfs_config::hosts::Place;
 use bftfs_config::identity::Certificate;
-use bftfs_config::input::{parse_count, parse_days};
+use bftfs_config::input::parse_days;
 use bftfs_proto::Digest;
-use bftfs_proto::level::LEVEL;
 use bftfs_proto::types::ReplicaId;
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use signal_hook::consts::SIGPIPE;
@@ -48,46 +47,7 @@ enum Command {
     /// access
     Request(joint_commands::Request),
     /// Create the directory of a cluster of one owner: CA, certificates, keys and cluster file
-    Init {
-        /// The directory; created if necessary
-        #[arg(long)]
-        dir: PathBuf,
-        /// The cluster's name
-        #[arg(long, default_value = "dev")]
-        name: String,
-        /// Number of replicas: 3f+1 tolerate f faulty ones, 1 tolerates none
-        #[arg(long, default_value_t = 4)]
-        replicas: u32,
-        /// The names of the first clients, which get all files, as any user. `client --unlisted`
-        /// makes others
-        #[arg(long = "client", num_args = 1.., default_value = "alice")]
-        clients: Vec<String>,
-        /// The IP address or host name of each replica, or one for all
-        #[arg(long = "host", num_args = 1.., value_name = "HOST", default_value = "127.0.0.1")]
-        #[arg(value_delimiter = ',')]
-        hosts: Vec<Machine>,
-        /// The UDP port of the replicas. If they share an address, the others follow replica 0
-        #[arg(long, default_value_t = 4800)]
-        port: u16,
-        /// What a vote must have reached before it is sent
-        #[arg(long, value_enum, default_value_t)]
-        durability: Durability,
-        /// Days until the certificates expire
-        #[arg(long, default_value_t = 365, value_parser = parse_days)]
-        days: u32,
-        /// Maximum size of all files, such as 200M or 1T. Each replica's disk needs twice as much
-        /// and 1G, because replaced data is removed later
-        #[arg(long, default_value = "1T", value_parser = bftfs_config::input::parse_quota)]
-        capacity: u64,
-        /// Maximum number of files
-        #[arg(long, default_value = "16M", value_parser = parse_count)]
-        inodes: u64,
-        /// Maximum size of metadata: names, attributes and other records. They take up to three
-        /// times as much of each replica's disk [default: derived from capacity and inodes, 12G
-        /// with their defaults]
-        #[arg(long, value_parser = bftfs_config::input::parse_quota)]
-        memory: Option<u64>,
-    },
+    Init(init_command::Init),
     /// Add a client to a cluster of one owner, also while it runs. Give --unlisted or --yes
     Client {
         /// The cluster's directory
@@ -189,13 +149,6 @@ enum Command {
     },
 }
 
-/// The names among the machines of `init`. If there is only one machine, all replicas are on it.
-fn names(machines: &[Machine], replicas: u32) -> Hosts {
-    let name = |(id, machine): (u32, &Machine)| Some((ReplicaId(id), machine.host.clone()?));
-    let replicas = replicas.min(u32::from(u8::MAX));
-    (0..replicas).zip(machines.iter().cycle()).filter_map(name).collect()
-}
-
 /// The address of a replica's next machine. Says what becomes of its name.
 fn next_address(place: Option<&Place>, replica: u32) -> Option<SocketAddr> {
     if let Some(advice) = place?.advice(ReplicaId(replica)) {
@@ -240,36 +193,11 @@ fn run_other(command: Command) -> anyhow::Result<()> {
         Command::Member(member) => member.run()?,
         Command::Found(found) => found.run()?,
         Command::Request(request) => request.run()?,
-        Command::Init {
-            dir,
-            name,
-            replicas,
-            clients,
-            hosts,
-            port,
-            durability,
-            days,
-            capacity,
-            inodes,
-            memory,
-        } => {
-            let plan = ClusterPlan {
-                dir,
-                name,
-                replicas,
-                clients,
-                hosts: hosts.iter().map(|machine| machine.ip).collect(),
-                port,
-                durability,
-                days,
-                capacity_bytes: capacity,
-                capacity_inodes: inodes,
-                memory_bytes: memory.unwrap_or_else(|| metadata_bound(capacity, inodes)),
-            };
-            let file = init_with_hosts(&plan, LEVEL, &names(&hosts, replicas));
-            let file = file.context("no cluster was created")?;
-            println!("created {}", plan.dir.display());
-            show(&plan.dir, &file);
+        Command::Init(init) => {
+            let (file, steps) = init.run()?;
+            println!("created {}", init.dir.display());
+            show(&init.dir, &file);
+            print!("{steps}");
         }
         Command::Client { dir, days, unlisted: true, name, .. } => unlisted(&dir, days, &name)?,
         Command::Client { yes: false, name, .. } => bail!(

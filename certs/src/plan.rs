@@ -103,6 +103,15 @@ impl ClusterPlan {
         named.chain(admin)
     }
 
+    /// The addresses of the replicas.
+    ///
+    /// # Errors
+    /// If the plan breaks a rule.
+    pub fn addresses(&self) -> Result<Vec<SocketAddr>, CertsError> {
+        self.check()?;
+        Ok((0..self.replicas).map(|id| self.address(id)).collect())
+    }
+
     pub(crate) fn address(&self, id: u32) -> SocketAddr {
         if let [shared] = self.hosts[..] {
             let offset = u16::try_from(id).expect("checked: the last port fits");

@@ -2,6 +2,8 @@
 
 #[path = "command/joint.rs"]
 mod joint;
+#[path = "command/like.rs"]
+mod like;
 #[path = "command/saved.rs"]
 mod saved;
 

@@ -6,6 +6,7 @@
 mod amount;
 mod check;
 mod entry;
+mod founders;
 mod members;
 mod problem;
 
@@ -26,6 +27,7 @@ use serde::{Deserialize, Serialize};
 use crate::hosts::{Host, Hosts};
 use crate::input::{quoted, read_text};
 use check::check;
+pub use founders::{REFOUNDER_IDS, absent_key};
 use members::{former_schema, removed_schema};
 pub use problem::Problem;
 

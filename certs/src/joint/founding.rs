@@ -1,9 +1,11 @@
 //! From the keys of each founder to one cluster file.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use bftfs_config::cluster_file::{ClientMember, ClusterFile, Durability, ReplicaMember};
+use bftfs_config::cluster_file::{
+    ClientMember, ClusterFile, Durability, ReplicaMember, absent_key,
+};
 use bftfs_config::hosts::{Hosts, Place};
 use bftfs_proto::Digest;
 use bftfs_proto::config::REPLICAS_MAX;
@@ -13,8 +15,8 @@ use bftfs_proto::types::{ClientId, Principal, ReplicaId};
 
 use super::member_file::Founder;
 use super::{certificate_file, digest, key_file, own_key, paths};
-use crate::files::{self, PUBLIC};
-use crate::{CertsError, Key, Period, Subject, check_name, cluster_path};
+use crate::files::{self, PUBLIC, Planned};
+use crate::{CertsError, Key, Period, Subject, check_name, cluster_path, like};
 
 /// The fewest replicas that tolerate a faulty one.
 const FOUNDERS_MIN: usize = 4;
@@ -123,13 +125,68 @@ pub(crate) fn found_over(
     days: u32,
     replaces: bool,
 ) -> Result<ClusterFile, CertsError> {
-    let period = Period::days(days)?;
-    let all = read_all(members)?;
+    let all = read_all(members, 0, None)?;
     let host = |(id, founder): (u32, &Founder)| Some((ReplicaId(id), founder.host.clone()?));
     let hosts: Hosts = (0..).zip(&all).filter_map(host).collect();
-    let text = assemble(dir, founding, &all)?.to_toml_with(&hosts);
-    let file = ClusterFile::parse(&text, &cluster_path(dir))?;
-    let mut planned = Vec::new();
+    install(dir, &assemble(dir, founding, &all)?.to_toml_with(&hosts), None, days, replaces)
+}
+
+/// As [`found`], for a cluster that takes the place of `old`, with its settings and the ids of its
+/// administrators. The `absent` replicas of `old` keep their ids and addresses, with keys that
+/// nobody has. The directory also gets [a copy of `old`](crate::former_cluster_path).
+///
+/// # Errors
+/// As that function, if a member file has a key of `old`, or if more than f replicas are absent.
+pub fn found_like(
+    dir: &Path,
+    old: &ClusterFile,
+    members: &[PathBuf],
+    absent: &[ReplicaId],
+    days: u32,
+) -> Result<ClusterFile, CertsError> {
+    let absent = BTreeSet::from_iter(absent);
+    let mut file = like::settings(dir, old)?;
+    let all = read_all(members, absent.len(), Some(old))?;
+    let n = all.len() + absent.len();
+    if absent.len() > (n - 1) / 3 {
+        return Err(CertsError::Absent { absent: absent.len(), replicas: n });
+    }
+    if let Some(id) = absent.iter().find(|id| id.0 as usize >= n.min(old.count())) {
+        let why = format!(
+            "has {} replicas, and the new cluster {n}: replica {id} is not one of both, and so \
+             cannot be absent",
+            old.count()
+        );
+        return Err(CertsError::unusable(&old.path, why));
+    }
+    let (mut present, mut hosts) = (all.iter(), old.hosts());
+    hosts.retain(|id, _| absent.contains(id));
+    for id in (0..).map(ReplicaId).take(n) {
+        if absent.contains(&id) {
+            file.replicas
+                .push(ReplicaMember { key: absent_key(id), ..old.replicas[id.0 as usize] });
+        } else if let Some(it) = present.next() {
+            file.replicas.push(ReplicaMember { address: it.address, key: it.replica });
+            hosts.extend(it.host.clone().map(|host| (id, host)));
+            like::appoint(&mut file, old, &it.name, it.administrator);
+        }
+    }
+    // The digest covers the former id, so founders notice if they mean different clusters.
+    file.id = joint_id_at_level(digest(&file), LEVEL);
+    install(dir, &file.to_toml_with(&hosts), Some(like::saved(dir, old)), days, false)
+}
+
+/// Writes a cluster file, the certificate of this machine's replica, and any `other` file.
+fn install(
+    dir: &Path,
+    text: &str,
+    other: Option<Planned>,
+    days: u32,
+    replaces: bool,
+) -> Result<ClusterFile, CertsError> {
+    let period = Period::days(days)?;
+    let file = ClusterFile::parse(text, &cluster_path(dir))?;
+    let mut planned = Vec::from_iter(other);
     if let Some(key) = own_key(dir, "replica")? {
         let Some(Principal::Replica(id)) = file.principal(&key.public()) else {
             let why =
@@ -140,21 +197,32 @@ pub(crate) fn found_over(
     }
     files::make_dir(dir)?;
     let _lock = files::lock(dir)?;
-    if !replaces && file.path.exists() && files::read(&file.path)? != text {
-        let why = "is of another cluster, or of other settings: remove it if no replica has \
-                   started with it";
+    if !replaces && file.path.exists() && !ClusterFile::load(&file.path).is_ok_and(|it| it == file)
+    {
+        let why = "is of another cluster, or of other settings: if no replica has started with \
+                   it, remove it and any cluster-ID.toml. Otherwise move the directory away, and \
+                   begin with `bftfs-certs member`";
         return Err(CertsError::unusable(&file.path, why));
     }
-    planned.push((file.path.clone(), text, PUBLIC));
+    planned.push((file.path.clone(), text.into(), PUBLIC));
     files::replace_all(dir, &planned)?;
     Ok(file)
 }
 
 /// Reads the founders, sorted by name.
-fn read_all(paths: &[PathBuf]) -> Result<Vec<Founder>, CertsError> {
+fn read_all(
+    paths: &[PathBuf],
+    absent: usize,
+    old: Option<&ClusterFile>,
+) -> Result<Vec<Founder>, CertsError> {
     let mut all: Vec<Founder> = Vec::new();
     for path in paths {
         let founder = Founder::load(path)?;
+        if old.is_some_and(|old| old.knows(&founder.replica) || old.knows(&founder.administrator)) {
+            let why = "has a key of the former cluster: its organisation must make new keys for \
+                       its replica and its administrator, in empty directories";
+            return Err(CertsError::unusable(path, why));
+        }
         for (other, its_path) in all.iter().zip(paths) {
             if let Some(what) = founder.shared_with(other) {
                 let why = format!("has the same {what} as {}", its_path.display());
@@ -163,7 +231,7 @@ fn read_all(paths: &[PathBuf]) -> Result<Vec<Founder>, CertsError> {
         }
         all.push(founder);
     }
-    if !(FOUNDERS_MIN..=REPLICAS_MAX).contains(&all.len()) {
+    if !(FOUNDERS_MIN..=REPLICAS_MAX).contains(&(all.len() + absent)) {
         return Err(CertsError::Founders(all.len()));
     }
     all.sort_by(|one, other| one.name.cmp(&other.name));

@@ -12,13 +12,13 @@ use tempfile::TempDir;
 
 use super::{certs, done};
 
-const NAMES: [&str; 4] = ["east", "north", "south", "west"];
+pub(crate) const NAMES: [&str; 4] = ["east", "north", "south", "west"];
 
 /// The directories of four founders who have made their keys.
-struct Founders(TempDir);
+pub(crate) struct Founders(TempDir);
 
 impl Founders {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let all = Self(tempfile::tempdir().unwrap());
         for (name, host) in NAMES.iter().zip([13, 12, 11, 10]) {
             done(&all.dir(name), &["member", name, "--address", &format!("192.0.2.{host}")]);
@@ -26,7 +26,7 @@ impl Founders {
         all
     }
 
-    fn founded() -> Self {
+    pub(crate) fn founded() -> Self {
         let all = Self::new();
         for name in NAMES {
             all.found(name, &NAMES.map(|name| all.file(name)));
@@ -34,19 +34,19 @@ impl Founders {
         all
     }
 
-    fn dir(&self, name: &str) -> PathBuf {
+    pub(crate) fn dir(&self, name: &str) -> PathBuf {
         self.0.path().join(name)
     }
 
-    fn file(&self, name: &str) -> String {
+    pub(crate) fn file(&self, name: &str) -> String {
         format!("{}/{name}.member", self.dir(name).display())
     }
 
-    fn cluster(&self, name: &str) -> ClusterFile {
+    pub(crate) fn cluster(&self, name: &str) -> ClusterFile {
         ClusterFile::load(&self.dir(name).join("cluster.toml")).unwrap()
     }
 
-    fn identity(&self, name: &str, kind: &str) -> Identity {
+    pub(crate) fn identity(&self, name: &str, kind: &str) -> Identity {
         let path = |extension| self.dir(name).join(kind).with_extension(extension);
         Identity::load(&path("crt"), &path("key")).unwrap()
     }
@@ -68,17 +68,17 @@ fn found(more: &[String]) -> Vec<&str> {
     ["found", "--name", "example"].into_iter().chain(more.iter().map(String::as_str)).collect()
 }
 
-fn fingerprint(said: &str) -> String {
+pub(crate) fn fingerprint(said: &str) -> String {
     said.lines().find_map(|line| line.strip_prefix("fingerprint ")).expect(said).to_owned()
 }
 
 fn contents(dir: &Path) -> Option<BTreeMap<PathBuf, Vec<u8>>> {
     let paths = fs::read_dir(dir).ok()?.map(|entry| entry.unwrap().path());
-    Some(paths.map(|path| (path.clone(), fs::read(path).unwrap())).collect())
+    Some(paths.map(|path| (path.clone(), fs::read(path).unwrap_or_default())).collect())
 }
 
 /// Runs a command that has to fail with these words, and to change nothing.
-fn refused(dir: &Path, arguments: &[&str], words: &str) -> String {
+pub(crate) fn refused(dir: &Path, arguments: &[&str], words: &str) -> String {
     let before = contents(dir);
     let output = certs(dir, arguments);
     let said = String::from_utf8(output.stderr).unwrap();

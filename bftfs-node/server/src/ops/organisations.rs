@@ -12,14 +12,14 @@ use bftfs_state::Tree;
 /// The founders of a joint cluster, and the names that the operator has given.
 #[derive(Debug)]
 pub(crate) struct Organisations {
-    founders: BTreeMap<ClientId, String>,
+    founders: BTreeMap<ReplicaId, (ClientId, String)>,
     given: BTreeMap<ReplicaId, String>,
 }
 
 impl Organisations {
     pub(crate) fn new(file: &ClusterFile, given: BTreeMap<ReplicaId, String>) -> Self {
-        let founders = file.clients.iter().filter(|(_, client)| client.admin && file.is_joint());
-        Self { founders: founders.map(|(id, client)| (*id, client.name.clone())).collect(), given }
+        let named = |(replica, id)| (replica, (id, file.clients[&id].name.clone()));
+        Self { founders: file.founders().into_iter().map(named).collect(), given }
     }
 
     /// Only a joint cluster has founders.
@@ -30,11 +30,11 @@ impl Organisations {
     /// A founder that no longer administers may have been replaced. It is not named, so that it is
     /// not blamed for the machine of its successor.
     pub(super) fn of(&self, replica: ReplicaId, tree: &Tree) -> Option<String> {
-        // `bftfs-certs found` numbers replicas from 0, and their administrators from 1.
-        let id = ClientId(replica.0 + 1);
-        let rule = registry::client(tree, id).and_then(|client| client.rule);
-        let administers = rule.is_some_and(|rule| rule.admin);
-        let founder = self.founders.get(&id).filter(|_| administers);
+        let administers = |(id, _): &&(ClientId, String)| {
+            let rule = registry::client(tree, *id).and_then(|client| client.rule);
+            rule.is_some_and(|rule| rule.admin)
+        };
+        let founder = self.founders.get(&replica).filter(administers).map(|(_, name)| name);
         self.given.get(&replica).or(founder).cloned()
     }
 }
