@@ -24,7 +24,7 @@ FROM docker.io/library/debian:bookworm-slim AS mount
 RUN apt-get update \
     && apt-get install --yes --no-install-recommends fuse3 \
     && rm -rf /var/lib/apt/lists/*
-COPY --from=build /src/target/release/bftfs-mount /usr/bin/
+COPY --from=build /src/target/release/bftfs-mount /src/target/release/bftfs-seal /usr/bin/
 # Changes that the mount loses are saved there.
 VOLUME /var/lib/bftfs-rescue
 ENTRYPOINT ["bftfs-mount"]

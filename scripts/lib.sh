@@ -5,7 +5,7 @@
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 
 # What users run. The simulator and the fuzzers are only needed by tests.
-programs=(bftfs-node bftfs-mount bftfs-certs bftfs-dev bftfs-testbed bftfs-bench)
+programs=(bftfs-node bftfs-mount bftfs-seal bftfs-certs bftfs-dev bftfs-testbed bftfs-bench)
 
 # What only tests need: Byzantine replicas, rules that can be broken, and the end-to-end tests.
 test_features=bftfs-node/byzantine,bftfs-sim/faults,bftfs-liar/faults,bftfs-dev/e2e

@@ -16,6 +16,7 @@ fn main() -> io::Result<()> {
         clap_complete::generate_to(shell, &mut command, "bftfs-mount", &directory)?;
     }
     clap_mangen::generate_to(bftfs_mount::sync::SyncCli::command(), &directory)?;
+    clap_mangen::generate_to(bftfs_mount::seal::SealCli::command(), &directory)?;
     // With its formats, the version is too long for the footer of a page.
     clap_mangen::generate_to(command.version(env!("CARGO_PKG_VERSION")), &directory)
 }

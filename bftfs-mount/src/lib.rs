@@ -18,6 +18,8 @@
 //! Changes that the replicas do not have yet are the `backlog`. After an unmount, `ending` sends
 //! it, and `rescue` saves what is lost. After a signal, `stopping` has it copied in advance. The
 //! commands [`umount`] and [`sync`] wait from outside, through the socket of `control`.
+//!
+//! [`seal`] is a program of its own, which makes retained files final through a mount.
 
 mod backlog;
 pub mod calls;
@@ -40,6 +42,7 @@ pub mod options;
 mod request_timeout;
 mod rescue;
 pub mod run;
+pub mod seal;
 pub mod sentinel;
 pub mod serve;
 pub mod session;

@@ -6,6 +6,7 @@
 //!   `gathering` has mounts send their changes first.
 //! - `retention` refuses changes below retained directories. `terms` has their options, `making`
 //!   the grace of new files, `holds` holds and erasure, and `questions` what others can ask.
+//! - `seal` lets the owner of such a file make it final.
 //! - `authors` records who has added each byte there, and `reservations` keeps room for them.
 //! - `room` keeps snapshots within the quota, the memory and the disks.
 //! - `age` is the clock by which periods end, and `expired` finds the files whose period has.
@@ -26,6 +27,7 @@ pub(crate) mod reservations;
 pub(crate) mod retention;
 pub(crate) mod room;
 pub(crate) mod schedules;
+mod seal;
 pub(crate) mod snapshots;
 pub(crate) mod terms;
 mod view;
@@ -49,6 +51,7 @@ pub use self::schedules::{
     EVERY_SECS_MAX, EVERY_SECS_MIN, LATE_SECS, PLACES_MAX, SCHEDULE_NAME_BYTES_MAX, SCHEDULED_MAX,
     is_scheduled_name, places,
 };
+pub use self::seal::seal_value;
 pub use self::snapshots::{
     MANUAL_MAX, REMOVED_MAX, SNAPSHOT_NAME_BYTES_MAX, UNAPPROVED_SECS_MAX, is_snapshot_name,
 };

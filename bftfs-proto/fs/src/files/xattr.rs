@@ -12,10 +12,11 @@ use crate::files::acl::AclKind;
 use crate::files::directory::entry_bytes;
 use crate::files::permissions::S_ISVTX;
 use crate::layout::{self, Inode, NAME_BYTES_MAX, mark};
+use crate::level::{Feature, has};
 use crate::operation::{Outcome, Response, XattrMode, access};
 use crate::state::{Reader, Writer};
 
-/// The extended attribute that only retained files have. It is not listed, and cannot be set.
+/// The extended attribute that only retained files have. It is not listed. Setting it is a seal.
 pub const RETENTION_XATTR: &str = "system.bftfs.retention";
 /// Maximum length of a value in bytes (`XATTR_SIZE_MAX`).
 pub(crate) const VALUE_BYTES_MAX: usize = 64 << 10;
@@ -163,6 +164,12 @@ impl Writer<'_> {
     ) -> Outcome {
         let reader = self.reader();
         let mut inode = reader.inode(ino)?;
+        if name == RETENTION_XATTR.as_bytes()
+            && let Some(retained) = reader.retained(ino).filter(|_| inode.nlink > 0)
+            && has(self.tree, Feature::Seals)
+        {
+            return self.seal((ino, &inode), retained, value);
+        }
         let namespace = Namespace::of(name)?;
         if value.len() > VALUE_BYTES_MAX {
             return Err(Errno::E2BIG);

@@ -142,6 +142,11 @@ impl Writer<'_> {
         }
     }
 
+    /// Its maker has no more rights to a file than others.
+    pub(crate) fn end_making(&mut self, ino: Ino) {
+        self.tree.remove(&keys::making(ino));
+    }
+
     /// This session has ended.
     pub(crate) fn finish_all(&mut self) {
         let key = keys::maker(self.session);

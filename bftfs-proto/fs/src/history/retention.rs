@@ -53,7 +53,7 @@ fn freezes(inode: &Inode) -> bool {
 }
 
 impl Reader<'_> {
-    pub(super) fn retained(&self, ino: Ino) -> Option<Retained> {
+    pub(crate) fn retained(&self, ino: Ino) -> Option<Retained> {
         let load = || layout::load(self.tree, &keys::retained(ino));
         match self.reach {
             Reach::Shared => self.tree.uncounted(load),
@@ -136,11 +136,11 @@ impl Reader<'_> {
 }
 
 impl Writer<'_> {
-    fn age(&self) -> u64 {
+    pub(super) fn age(&self) -> u64 {
         age::of(self.tree, self.now.to_wall())
     }
 
-    fn save_retained(&mut self, ino: Ino, retained: Retained) {
+    pub(super) fn save_retained(&mut self, ino: Ino, retained: Retained) {
         layout::store(self.tree, &keys::retained(ino), &retained);
     }
 

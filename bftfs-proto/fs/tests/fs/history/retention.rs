@@ -103,7 +103,7 @@ fn a_file_tells_of_its_retention_in_an_attribute_that_is_neither_listed_nor_set(
     assert_eq!(host.says(ino), format!("{until} append-only frozen held"));
     assert_eq!(host.says(top), "retained until=forever append-only held");
     assert_eq!(host.root(Operation::Listxattr { ino }), data(b""));
-    assert_eq!(host.root(setxattr(ino, RETENTION_XATTR, "no")), Err(Errno::EOPNOTSUPP));
+    assert_eq!(host.root(setxattr(ino, RETENTION_XATTR, "no")), Err(Errno::EINVAL));
     assert_eq!(host.root(getxattr(ROOT, RETENTION_XATTR)), Err(Errno::ENODATA));
     assert_eq!(host_at(3).root(getxattr(ROOT, RETENTION_XATTR)), Err(Errno::EOPNOTSUPP));
 }

@@ -1,0 +1,85 @@
+//! Checks that a path leads to retained files, and that no client can make it lead elsewhere.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry::{Occupied, Vacant};
+use std::ffi::OsString;
+use std::io;
+use std::path::{Path, PathBuf, absolute};
+
+use bftfs_fs::history::RETENTION_XATTR;
+use rustix::fs::lgetxattr;
+use rustix::io::Errno;
+
+use super::files::{Opened, Stamp};
+use super::work::Problem;
+
+/// As many as Linux follows in one path.
+const LINKS_MAX: usize = 40;
+
+/// The path of a retained file, without links. Only those of this machine are followed.
+pub(super) fn resolve(given: &Path) -> Result<PathBuf, Problem> {
+    let ask = |path: &Path| lgetxattr(path, RETENTION_XATTR, &mut [0_u8; 0]);
+    let mut path = absolute(given).map_err(Problem::at(given))?;
+    for _ in 0..LINKS_MAX {
+        // A slash at the end would have a link followed.
+        path = path.components().collect();
+        let Some(link) = path.ancestors().filter(|it| it.is_symlink()).last() else {
+            let why = match ask(&path) {
+                Ok(_) => return Ok(path),
+                Err(Errno::NODATA) => "it is in no retained directory",
+                Err(Errno::OPNOTSUPP) => "it is not on a mount of a bftfs cluster of level 6",
+                Err(errno) => return Err(Problem::at(&path)(errno)),
+            };
+            return Err(Problem::wrong(&path, why));
+        };
+        if ask(link) != Err(Errno::OPNOTSUPP) {
+            return Err(Problem::wrong(link, "it is a symbolic link, which any writer can make"));
+        }
+        let rest = path.strip_prefix(link).expect("it is an ancestor");
+        path = link.with_file_name(link.read_link().map_err(Problem::at(link))?).join(rest);
+    }
+    Err(Problem::at(given)(Errno::LOOP))
+}
+
+/// The names in directories, which the kernel may have cached wrongly with `actimeo`.
+#[derive(Default)]
+pub(super) struct Listings(BTreeMap<(u64, u64), BTreeMap<OsString, u64>>);
+
+impl Listings {
+    /// Checks that a sealed file has this path. Nothing above a sealed file can be renamed, so it
+    /// is enough to see each name once, from the last to the first.
+    pub(super) fn check_path(&mut self, path: &Path, mut file: Stamp) -> Result<(), Problem> {
+        for below in path.ancestors() {
+            let Some(above) = below.parent() else { break };
+            let directory = Opened::stored(above)?;
+            if directory.stamp.id.0 != file.id.0 {
+                break;
+            }
+            // `..` has no name, and is never in another place.
+            if let Some(name) = below.file_name()
+                && self.inode(&directory, name.into()).map_err(Problem::at(above))?
+                    != Some(file.id.1)
+            {
+                return Err(Problem::wrong(below, "it was renamed or replaced; run this again"));
+            }
+            file = directory.stamp;
+        }
+        Ok(())
+    }
+
+    fn inode(&mut self, directory: &Opened, name: OsString) -> io::Result<Option<u64>> {
+        let names = match self.0.entry(directory.stamp.id) {
+            Occupied(known) => known.into_mut(),
+            Vacant(place) => match directory.names() {
+                // A directory for uploads may only be searchable.
+                Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+                    return Ok(Some(
+                        Opened::any(&directory.handle().join(name), false)?.stamp.id.1,
+                    ));
+                }
+                names => place.insert(names?),
+            },
+        };
+        Ok(names.get(&name).copied())
+    }
+}
