@@ -1,5 +1,6 @@
 //! Administration: clients, replicas, capacity, raising the level, and approvals for these.
 
+mod admission;
 pub mod approvals;
 pub(crate) mod capacity;
 pub(crate) mod guard;

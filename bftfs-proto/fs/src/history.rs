@@ -58,7 +58,7 @@ pub use self::snapshots::{
 pub use self::terms::{GRACE_SECS_MAX, HOLE_BYTES_MAX};
 pub use crate::files::xattr::RETENTION_XATTR;
 pub use crate::operation::{
-    AuthorRun, Balance, History, HistoryChange, HistoryQuestion, LegalHold, Reservation,
+    Admission, AuthorRun, Balance, History, HistoryChange, HistoryQuestion, LegalHold, Reservation,
     RetainedDirectory, Retention, RetentionTerms, Schedule, Searched, SnapshotInfo,
 };
 
@@ -154,6 +154,7 @@ impl Writer<'_> {
             HistoryChange::Release { ref path } => self.end_hold(path),
             HistoryChange::Erase { ref path, ino } => self.erase(path, ino),
             HistoryChange::Close { ref path } => self.close_path(path, request),
+            HistoryChange::Admit(ref admission) => self.admit(admission, request),
         }
     }
 

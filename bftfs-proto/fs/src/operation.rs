@@ -28,7 +28,7 @@ pub use arguments::{
 pub use authors::AuthorRun;
 pub use clients::{IdRange, RANGES_MAX, RegisteredClient, Rule};
 pub use history::{
-    History, HistoryChange, HistoryQuestion, LegalHold, RetainedDirectory, Retention,
+    Admission, History, HistoryChange, HistoryQuestion, LegalHold, RetainedDirectory, Retention,
     RetentionTerms, Schedule, Searched, SnapshotInfo,
 };
 pub use reply::{AdminLogEntry, AdminRequest, Capacity, DirectoryEntry, Outcome, Response};

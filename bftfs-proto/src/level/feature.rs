@@ -38,6 +38,8 @@ features! {
     4 SeveralRequests "An administrator has several requests, and learns why one has ended.",
     5 RevokedKeys "A revocation ends the client's sessions and its key, from a barrier on.",
     6 ExpiredSessions "A session that expires leaves a record of its last requests.",
+    6 LongRequests "A request counts for a week, not a day.",
+    6 EarlyReservations "Only the last request for a reservation needs its directory.",
     // Delegations.
     2 Budgets "A log has a budget, and a refused change ends the delegations of its session.",
     2 RoomRecalls "Holders return the room that is set aside for them when others need it.",

@@ -1,6 +1,7 @@
 //! The commands: functions that take the session. A new one gets a variant and an arm in
 //! [`dispatch`], and sends its changes through [`change`].
 
+mod admission;
 mod approvals;
 mod arguments;
 mod authors;

@@ -110,8 +110,8 @@ pub(super) fn approvals(s: &mut Script) {
     s.all(one, [needed(2), needed(0), admin(7), needed(2), needed(2), Operation::Withdraw]);
     s.all(one, [admin(9), admin(9), Operation::ListRequests, Operation::Withdraw, admin(9)]);
     s.all(two, [needed(1), Operation::ListRequests, admin(9), revoke(9)]);
-    // The request counts for a day.
-    s.idle(1, 86_401 * SECOND);
+    // The request counts for a week.
+    s.idle(1, (7 * 86_400 + 1) * SECOND);
     s.all(one, [Operation::ListRequests, revoke(9)]);
     s.all(two, [revoke(9), revoke(1), Operation::ListRequests]);
 }
@@ -208,7 +208,7 @@ fn several_requests(s: &mut Script, [one, two, three]: [Actor; 3]) {
     s.all(one, [Operation::Withdraw, withdraw(), withdraw(), admit(11, 121)]);
     s.succeed(two, [admit(12, 122), Operation::ListRequests]);
     s.succeed(three, [admit(12, 122), all()]);
-    s.idle(1, 86_401 * SECOND);
+    s.idle(1, (7 * 86_400 + 1) * SECOND);
     // The last is one too many.
     s.all(one, (100..165).map(revoke));
     s.succeed(

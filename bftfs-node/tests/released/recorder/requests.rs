@@ -64,7 +64,7 @@ pub(super) fn endings(s: &mut Script) {
     let (one, two) = (s.open(1), s.open(2));
     let (needed, ask) = (|needed| Operation::SetApprovals { needed }, |name| retain(name, 1, None));
     s.succeed(one, [needed(2), ask("expires")]);
-    s.idle(1, 86_400 * SECOND);
+    s.idle(1, 7 * 86_400 * SECOND);
     s.succeed(one, [ask("ends"), needed(3)]);
     expect_requests(s, one, 2, Some(Ending::Expired));
     s.succeed(two, [needed(3), ask("restored")]);

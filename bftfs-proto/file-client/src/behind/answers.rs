@@ -41,10 +41,8 @@ impl WriteBehind {
         outcome: Outcome,
     ) -> Option<Outcome> {
         match outcome {
-            // For this one it may mean that an index is being built, which has no bound.
-            Err(Errno::EBUSY)
-                if !matches!(submission.call.operation, Operation::SetClient { .. }) =>
-            {
+            // For these it may mean that an index is being built, which has no bound.
+            Err(Errno::EBUSY) if submission.call.operation.client_record().is_none() => {
                 self.retry(submission);
                 None
             }

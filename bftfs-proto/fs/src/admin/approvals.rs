@@ -15,7 +15,7 @@ use crate::attributes::Time;
 use crate::call::{Call, Credentials};
 use crate::errno::Errno;
 use crate::layout::{self, APPROVALS_KEY};
-use crate::level::{Feature, has};
+use crate::level::{self, Feature, has};
 use crate::operation::{AdminRequest, Operation, Outcome, Response};
 use crate::state::{Reader, Writer};
 
@@ -23,8 +23,13 @@ pub use crate::admin::level_approvals::{approved_level, level_approval};
 pub use crate::admin::requests::{ASKERS_MAX, WAITING_BYTES_MAX, WAITING_MAX, is_rival_among};
 pub use crate::operation::{EndedRequest, Ending};
 
-/// How long a request counts, in agreed time: a day.
-pub const REQUEST_NANOS: u64 = 24 * 3600 * 1_000_000_000;
+/// How long a request counts that is made at this level, in agreed time: a week, or a day.
+#[must_use]
+pub const fn request_nanos(level: u32) -> u64 {
+    let days = if Feature::LongRequests.holds_at(level) { 7 } else { 1 };
+    days * 24 * 3600 * 1_000_000_000
+}
+
 /// Maximum number of administrators who have to ask, and below level 4 of requests. There the
 /// oldest one ends for a new one.
 pub const REQUESTS_MAX: usize = 16;
@@ -150,7 +155,8 @@ impl Writer<'_> {
     /// Notes the request, and counts those who ask for the same.
     pub(crate) fn count_request(&mut self, change: &Operation) -> Result<Tally, Errno> {
         let (administrator, now) = (self.client, self.now);
-        let until = Wall(now.to_wall().0.saturating_add(REQUEST_NANOS)).into();
+        let nanos = request_nanos(self.tree.uncounted(|| level::peek(self.tree)));
+        let until = Wall(now.to_wall().0.saturating_add(nanos)).into();
         let own = AdminRequest { administrator, change: change.clone(), until };
         if has(self.tree, Feature::SeveralRequests) {
             return Requests::edit(self.tree, now, |all, tree| all.count(tree, own, now));
@@ -184,8 +190,8 @@ impl Writer<'_> {
     /// somebody else may have its key, or its number.
     pub(crate) fn end_requests_of(&mut self, client: ClientId) {
         let is_about = |change: &Operation| {
-            matches!(change, Operation::SetClient { client: of, .. }
-                | Operation::RevokeClient { client: of } if *of == client)
+            change.client_record().is_some_and(|(of, _)| of == client)
+                || *change == Operation::RevokeClient { client }
         };
         self.end_requests(|request| request.administrator == client || is_about(&request.change));
     }

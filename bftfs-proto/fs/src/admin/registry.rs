@@ -20,6 +20,7 @@ use crate::objects;
 use crate::operation::{Operation, Outcome, RegisteredClient, Response, Rule};
 use crate::state::{Reader, Writer};
 
+pub use crate::admin::admission::SUBTREE_NAMES_MAX;
 pub use crate::admin::paths::PATHS_MAX;
 
 /// Maximum number of clients that have a record. From level 2 on, as many again can be revoked.
@@ -186,7 +187,7 @@ impl Reader<'_> {
 
     /// Checks a new record: EINVAL if it is malformed, EPERM if too few administrators would be
     /// left for any change, EEXIST if another client has the key, ENOSPC if there are too many.
-    fn check_client(&self, id: ClientId, new: &RegisteredClient) -> Result<(), Errno> {
+    pub(super) fn check_client(&self, id: ClientId, new: &RegisteredClient) -> Result<(), Errno> {
         new.check()?;
         if id.as_replica().is_some() {
             return Err(Errno::EINVAL);
@@ -252,6 +253,14 @@ impl Writer<'_> {
         } else if let Some(answer) = self.ask(&change)? {
             return Ok(answer);
         }
+        self.write_record(id, new);
+        Ok(Response::Done)
+    }
+
+    /// Writes a record that has its approvals.
+    pub(super) fn write_record(&mut self, id: ClientId, new: &RegisteredClient) {
+        let old = self.tree.uncounted(|| client(self.tree, id));
+        let was_admin = old.as_ref().is_some_and(RegisteredClient::is_admin);
         self.end_requests_of(id);
         // A newcomer could complete a request for another key of its own, and have two votes.
         let is_newcomer = !was_admin || old.as_ref().is_some_and(|old| old.key != new.key);
@@ -260,7 +269,7 @@ impl Writer<'_> {
         }
         put(self.tree, id, new, self.now);
         if !has(self.tree, Feature::ClientChanges) {
-            return Ok(Response::Done);
+            return;
         }
         let keys = old.as_ref().and_then(|old| old.key).zip(new.key);
         if new.rule.is_none() || keys.is_some_and(|(old, new)| old != new) {
@@ -270,6 +279,5 @@ impl Writer<'_> {
         if before.is_some_and(|old| new.rule.as_ref().is_none_or(|new| !new.is_like(&old))) {
             self.stop_holders_of(id);
         }
-        Ok(Response::Done)
     }
 }

@@ -234,10 +234,12 @@ impl Requests {
 
 /// Whether two admissions of different users have the same id, as concurrent commands choose it.
 fn only_share_id(tree: &Tree, one: &Operation, other: &Operation) -> bool {
-    use Operation::SetClient;
-    matches!((one, other), (SetClient { client, record: a }, SetClient { client: id, record: b })
-        if client == id && a.name != b.name && a.key != b.key
-            && !tree.contains(&layout::client_key(*id)))
+    one.client_record().zip(other.client_record()).is_some_and(|((client, a), (id, b))| {
+        client == id
+            && a.name != b.name
+            && a.key != b.key
+            && !tree.contains(&layout::client_key(id))
+    })
 }
 
 /// Whether a change that waits is about the same thing as a new one.
@@ -251,12 +253,12 @@ pub fn is_rival_among(
     waiting: &Operation,
     new: &Operation,
 ) -> bool {
-    use Operation::{ChangeHistory, SetCapacity, SetClient, SetReplica};
+    use Operation::{ChangeHistory, SetCapacity, SetReplica};
     let both = (waiting, new);
-    if let (SetClient { client, record: a }, SetClient { client: other, record: b }) = both {
+    if let Some(((client, a), (other, b))) = waiting.client_record().zip(new.client_record()) {
         let is_alike = a.key.is_some() && a.key == b.key || !a.name.is_empty() && a.name == b.name;
         // Only for an admission, or a namesake would end the revocation of an administrator.
-        client == other || is_alike && !has_record(*client)
+        client == other || is_alike && !has_record(client)
     } else if let (SetReplica { replica: a, .. }, SetReplica { replica: b, .. }) = both {
         a == b
     } else if let SetCapacity { bytes, inodes, memory_bytes } = *waiting
@@ -285,6 +287,7 @@ enum Subject<'a> {
     Restore,
     /// Not [`Self::Path`], or it would end the request for a hold.
     Closing(&'a [u8]),
+    Client(ClientId),
 }
 
 impl<'a> Subject<'a> {
@@ -299,6 +302,7 @@ impl<'a> Subject<'a> {
             C::Reserve { name, client, .. } => Self::Reservation(name, *client),
             C::Restored { .. } => Self::Restore,
             C::Close { path } => Self::Closing(path),
+            C::Admit(admission) => Self::Client(admission.client),
         }
     }
 }
@@ -316,11 +320,16 @@ impl Reader<'_> {
 impl Writer<'_> {
     /// Notes a change that needs no approvals.
     pub(crate) fn make_alone(&mut self, change: &Operation) {
+        self.settle_alone(change);
+        self.log_change(change, Vec::new());
+    }
+
+    /// The same without the log.
+    pub(super) fn settle_alone(&mut self, change: &Operation) {
         if has(self.tree, Feature::SeveralRequests) {
             let now = self.now;
             Requests::edit(self.tree, now, |all, tree| all.settle(tree, change, now));
         }
-        self.log_change(change, Vec::new());
     }
 
     pub(crate) fn withdraw_request(&mut self, change: Digest) -> Outcome {

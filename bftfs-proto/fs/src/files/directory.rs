@@ -21,7 +21,7 @@ const DIRENTPLUS_BYTES: usize = 152;
 const SKIPPED_MAX: usize = 4 << 10;
 
 /// ENAMETOOLONG or EINVAL if the name is not valid for a file.
-fn check_name(name: &[u8]) -> Result<(), Errno> {
+pub(crate) fn check_name(name: &[u8]) -> Result<(), Errno> {
     if name.len() > NAME_BYTES_MAX {
         return Err(Errno::ENAMETOOLONG);
     }

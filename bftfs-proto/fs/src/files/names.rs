@@ -51,12 +51,14 @@ impl Reader<'_> {
         acl_bytes(&self.inherit(parent, directory, &WHITEOUT).2)
     }
 
-    /// Whether [`Writer::mkdir_without_home`] is possible.
-    pub(crate) fn check_mkdir_without_home(&self, parent: Ino, name: &[u8]) -> Result<(), Errno> {
-        let directory = self.find_free(parent, name)?;
+    /// Whether [`Writer::make_checked_directory`] can make these directories, each in the one
+    /// before. There is at least one, and all but the first name are valid.
+    pub(crate) fn check_directories(&self, parent: Ino, names: &[&[u8]]) -> Result<(), Errno> {
+        let directory = self.find_free(parent, names[0])?;
         check_subdirectory(&directory, FileType::Directory)?;
         let (.., acls) = self.inherit(parent, &directory, &HOMELESS);
-        self.check_room(entry_bytes(name) + acl_bytes(&acls), 1)
+        let bytes = names.iter().map(|name| entry_bytes(name) + acl_bytes(&acls)).sum();
+        self.check_room(bytes, names.len() as u64)
     }
 
     /// The group, mode and ACLs that a new file inherits from its directory.
@@ -106,12 +108,16 @@ impl Writer<'_> {
         Ok(made)
     }
 
-    /// Makes a directory that cannot be delegated, in one that cannot.
-    pub(crate) fn mkdir_without_home(&mut self, parent: Ino, name: &[u8]) -> Ino {
-        let Ok(Response::Attributes(made)) = self.make_if(parent, name, HOMELESS, |_| Ok(()))
-        else {
+    /// Makes a directory after [`Reader::check_directories`]. Unless it `is_top` of a home or lies
+    /// in one, it cannot be delegated.
+    pub(crate) fn make_checked_directory(&mut self, parent: Ino, name: &[u8], is_top: bool) -> Ino {
+        let new = New { is_top, ..HOMELESS };
+        let Ok(Response::Attributes(made)) = self.make_if(parent, name, new, |_| Ok(())) else {
             unreachable!("the caller has checked that it is possible")
         };
+        if is_top {
+            self.begin_home(made.ino);
+        }
         made.ino
     }
 

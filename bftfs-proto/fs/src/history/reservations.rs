@@ -15,6 +15,7 @@ use super::{Balance, Reservation, kept_bytes, keys, retention};
 use crate::attributes::{Ino, Statistics};
 use crate::errno::Errno;
 use crate::layout::{self, Inode, Superblock};
+use crate::level::{Feature, has};
 use crate::operation::{Operation, Outcome, Response};
 use crate::state::{Reader, Writer};
 
@@ -175,9 +176,14 @@ impl Writer<'_> {
         balance: Option<Balance>,
         request: &Operation,
     ) -> Outcome {
-        let top = retention::all(self.tree).find(|top| top.name == name).ok_or(Errno::ENOENT)?.ino;
-        let key = keys::reservation(top, client);
-        let old = layout::load::<Reservation>(self.tree, &key);
+        let top = retention::all(self.tree).find(|top| top.name == name).map(|top| top.ino);
+        // Its directory may be approved together with it.
+        let may_wait = || has(self.tree, Feature::EarlyReservations) && balance.is_some();
+        if top.is_none() && (!may_wait() || self.is_last_request(request)) {
+            return Err(Errno::ENOENT);
+        }
+        let key = |top| keys::reservation(top, client);
+        let old = top.and_then(|top| layout::load::<Reservation>(self.tree, &key(top)));
         let credit = old.map(|old| old.left.credit()).unwrap_or_default();
         if let Some(balance) = balance {
             if !balance.is_valid() || client.is_some_and(|id| id.as_replica().is_some()) {
@@ -198,8 +204,9 @@ impl Writer<'_> {
         if let Some(answer) = self.ask(request)? {
             return Ok(answer);
         }
+        let top = top.expect("the last request has a directory");
         let new = balance.map(|set| Reservation { top, client, set, left: set });
-        replace(self.tree, &key, credit, new);
+        replace(self.tree, &key(top), credit, new);
         Ok(Response::Done)
     }
 }

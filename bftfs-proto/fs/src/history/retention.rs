@@ -275,7 +275,7 @@ impl Writer<'_> {
         } else if all(self.tree).count() >= RETAINED_MAX {
             return Err(Errno::ERANGE);
         } else {
-            self.reader().check_mkdir_without_home(ROOT, name)?;
+            self.reader().check_directories(ROOT, &[name])?;
         }
         if let Some(answer) = self.ask(request)? {
             return Ok(answer);
@@ -293,7 +293,7 @@ impl Writer<'_> {
     }
 
     fn make_top(&mut self, name: &[u8], owner: (u32, u32)) -> Ino {
-        let top = self.mkdir_without_home(ROOT, name);
+        let top = self.make_checked_directory(ROOT, name, false);
         self.edit(top, |inode| (inode.uid, inode.gid) = owner);
         self.begin_history();
         self.save_retained(top, Retained { top, since: Some(self.age()), is_frozen: false });

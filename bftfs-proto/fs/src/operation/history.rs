@@ -1,5 +1,6 @@
 //! Snapshots and retention: what administrators ask for and are told.
 
+use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -8,7 +9,7 @@ use bftfs_proto::types::ClientId;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::Balance;
+use super::{Balance, RegisteredClient};
 use crate::attributes::{Ino, Time};
 
 /// A change of snapshots, schedules or retained directories. Each needs the approvals, except as
@@ -89,7 +90,8 @@ pub enum HistoryChange {
     /// Sets what is left of a reservation. To raise it needs that much room: ENOSPC, or EBUSY to be
     /// repeated.
     Reserve {
-        /// The name of a retained directory. ENOENT if there is none.
+        /// The name of a retained directory. ENOENT if there is none; from level 6 only for the
+        /// last request.
         name: Bytes,
         /// `None` for all clients together that have no reservation of their own there.
         client: Option<ClientId>,
@@ -109,6 +111,27 @@ pub enum HistoryChange {
         /// See [`HistoryQuestion::Find`].
         path: Bytes,
     },
+    /// Makes a directory with its missing parents, and confines a new client to it. It needs the
+    /// approvals of a [`crate::Operation::SetClient`], is logged as one, and has its errors.
+    ///
+    /// The last request gives EEXIST if the path exists, unless it is a retained directory itself,
+    /// and ENODATA unless [`Admission::is_retained`] is right.
+    Admit(Box<Admission>),
+}
+
+/// A new client, and its new subtree.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Admission {
+    /// ESTALE if it has a record.
+    pub client: ClientId,
+    /// EINVAL unless it has the rule of an ordinary client, without a subtree.
+    pub record: RegisteredClient,
+    /// At most [`crate::registry::SUBTREE_NAMES_MAX`] names, with one `/` between them.
+    pub path: Bytes,
+    /// The user and group of the subtree, if it is made. New parents belong to root.
+    pub owner: (u32, u32),
+    /// Whether the subtree is a retained directory, or lies below one.
+    pub is_retained: bool,
 }
 
 /// What administrators can ask beyond [`History`].

@@ -19,7 +19,7 @@ pub struct EndedRequest {
 /// Why a request no longer counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Ending {
-    /// Too few have approved it within a day.
+    /// Too few have approved it in time.
     Expired,
     /// Its administrator has asked for another change of the same thing.
     Replaced,

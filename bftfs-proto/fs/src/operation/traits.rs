@@ -2,9 +2,10 @@
 
 use alloc::vec::Vec;
 
+use bftfs_proto::types::ClientId;
 use bytes::Bytes;
 
-use super::{HistoryChange, HistoryQuestion, Operation, SetAttributes};
+use super::{HistoryChange, HistoryQuestion, Operation, RegisteredClient, SetAttributes};
 use crate::attributes::Ino;
 
 /// Size of a listing that is only read to update the time of last access. Any name fits.
@@ -180,6 +181,7 @@ impl HistoryChange {
             | Self::Release { .. }
             | Self::Erase { .. } => 4,
             Self::Close { .. } => 5,
+            Self::Admit(_) => 6,
         }
     }
 }
@@ -258,6 +260,19 @@ impl Operation {
             second = Some((*new_parent, new_name));
         }
         first.into_iter().chain(second)
+    }
+
+    /// The client whose record it writes, and that record. One that is admitted together with its
+    /// subtree does not name that yet.
+    #[must_use]
+    pub fn client_record(&self) -> Option<(ClientId, &RegisteredClient)> {
+        if let Self::SetClient { client, record } = self {
+            Some((*client, record))
+        } else if let Self::ChangeHistory(HistoryChange::Admit(admission)) = self {
+            Some((admission.client, &admission.record))
+        } else {
+            None
+        }
     }
 
     /// The file of a write or of a change of attributes other than the size. Only these can be in

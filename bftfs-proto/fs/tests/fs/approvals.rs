@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use bftfs_fs::approvals::{REQUEST_NANOS, REQUESTS_MAX};
+use bftfs_fs::approvals::{REQUESTS_MAX, request_nanos};
 use bftfs_fs::registry::client;
 use bftfs_fs::{
     AdminRequest, Errno, FileSystem, LEVEL, Operation, Outcome, RegisteredClient, Response, Rule,
@@ -132,10 +132,10 @@ fn a_request_counts_for_a_day() {
     let mut host = host(3, 2);
     ask(&mut host, 1, &replace(0, 10)).unwrap();
     let until = requests(&mut host)[0].until;
-    host.time += REQUEST_NANOS;
+    host.time += request_nanos(LEVEL);
     assert!(host.now() > until);
     assert_eq!(ask(&mut host, 2, &replace(0, 10)), requested(1, 2));
-    host.time += REQUEST_NANOS - 10;
+    host.time += request_nanos(LEVEL) - 10;
     assert_eq!(ask(&mut host, 1, &replace(0, 10)), Ok(Response::Done));
 }
 

@@ -1,7 +1,7 @@
 //! Operations that only newer replicas know are refused by all until all know them, or
 //! until administrators raise the level.
 
-use bftfs_fs::approvals::REQUEST_NANOS;
+use bftfs_fs::approvals::request_nanos;
 use bftfs_fs::{
     Allocation, Errno, FileSystem, Ino, Logged, Operation, Outcome, ROOT, Response, agreed_level,
     decode_outcome, level_approval, level_report, registry,
@@ -156,7 +156,7 @@ fn an_administrator_raises_the_level_once_all_but_f_replicas_have_reported() {
 fn raising_the_level_takes_the_number_of_approvals() {
     let mut host = upgraded(4, 3, 3);
     approve(&mut host, 1, 2);
-    host.time += REQUEST_NANOS;
+    host.time += request_nanos(1);
     approve(&mut host, 2, 2);
     assert_eq!(raise(&mut host, ClientId(3)), None, "the first approval has expired");
     approve(&mut host, 1, 3);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use bftfs_fs::approvals::{ASKERS_MAX, Ending, REQUEST_NANOS, WAITING_MAX};
+use bftfs_fs::approvals::{ASKERS_MAX, Ending, WAITING_MAX, request_nanos};
 use bftfs_fs::history::{HistoryChange, HistoryQuestion};
 use bftfs_fs::registry::PATHS_MAX;
 use bftfs_fs::{
@@ -124,7 +124,7 @@ fn a_namesake_does_not_end_the_revocation_of_an_administrator() {
 fn a_request_that_ends_leaves_its_reason() {
     let host = &mut joint(4);
     ask(host, 3, &retain("a", 1)).unwrap();
-    host.time += REQUEST_NANOS;
+    host.time += request_nanos(bftfs_fs::LEVEL);
     ask(host, 3, &retain("b", 1)).unwrap();
     agree(host, &set(3, true, 33));
     ask(host, 3, &retain("c", 1)).unwrap();

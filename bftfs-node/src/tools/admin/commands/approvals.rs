@@ -15,7 +15,7 @@ use clap::Args;
 use serde_json::{Value, json};
 
 use super::change::{Requested, digest, request, review};
-use super::{capacity, clients, guard, history, keepers, level, replicas, retention};
+use super::{admission, capacity, clients, guard, history, keepers, level, replicas, retention};
 use crate::tools::admin::connection::requests::{Ended, Requests, SEE};
 use crate::tools::admin::connection::{NO_ADMINISTRATOR, Session, Unconfirmed};
 use crate::tools::admin::wording::review::{GUARDED, Review, describe, rule, shown};
@@ -180,13 +180,13 @@ pub(super) fn approve(
     for number in parse_numbers(numbers)? {
         changes.extend(all.named(number)?.into_iter().filter(|it| seen.insert(digest(it))));
     }
-    let review = review(session, changes.iter().copied())?;
+    let review = review(session, all.waiting.iter().map(|it| &it.change))?;
     if let [change] = changes[..] {
         println!("{}", review.summary(change));
         return agree(session, change, unchecked, as_json);
     }
-    // These would end the other requests.
-    changes.sort_by_key(|change| review.is_of_administrators(change));
+    // Changes of administrators would end the other requests.
+    changes.sort_by_key(|change| (review.is_of_administrators(change), turn(change)));
     let (mut made, mut waiting) = (0, Vec::new());
     for change in &changes {
         println!("{}", review.summary(change));
@@ -210,6 +210,13 @@ pub(super) fn approve(
     last.map_or(Ok(()), |requested| Err(requested.into()))
 }
 
+/// A client may need a retained directory, and a reservation both.
+fn turn(change: &Operation) -> u8 {
+    let reserves =
+        matches!(change, Operation::ChangeHistory(HistoryChange::Reserve { balance: Some(_), .. }));
+    if reserves { 2 } else { change.client_record().is_some().into() }
+}
+
 fn agree(
     session: &Session,
     change: &Operation,
@@ -230,8 +237,8 @@ fn agree(
             replicas::check_answers(session, &file, replica, new)?;
         }
         replicas::change_replica(session, replica, key, address, former)
-    } else if let Operation::SetClient { client, record } = change {
-        clients::write_client(session, *client, record).inspect(|()| println!("the change is made"))
+    } else if change.client_record().is_some() {
+        clients::write_client(session, change).inspect(|()| println!("the change is made"))
     } else if *change == Operation::Guard {
         guard::guard(session)
     } else if let Operation::RevokeClient { client } = change {
@@ -253,6 +260,7 @@ fn agree(
             history::gather(session)?;
         }
         retention::check_stated(session, change)?;
+        admission::check_reservation(session, change)?;
         history::change_history(session, change)
     } else {
         bail!("the replicas run another version")

@@ -11,6 +11,8 @@ use bftfs_fs::history::HistoryChange::{Hold, Release};
 use bftfs_fs::{
     AdminRequest, Call, Credentials, Errno, Operation, Outcome, RegisteredClient, Response, Time,
 };
+use bftfs_net::Clock;
+use bftfs_node_server::period::date;
 use bftfs_proto::Digest;
 use serde_json::json;
 
@@ -27,23 +29,34 @@ const REQUESTED: u8 = 3;
 /// A change waits for other administrators. Ends a command as errors do.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "recorded: {asked} of {needed} administrators. Within a day, another one runs:\n\
-     bftfs-node admin approve {change}"
+    "recorded: {asked} of {needed} administrators. Before {}, another one runs:\n\
+     bftfs-node admin approve {change}", date(*until)
 )]
 pub(super) struct Requested {
-    pub(super) asked: u32,
-    pub(super) needed: u32,
+    asked: u32,
+    needed: u32,
     /// The digest of the operation, by which others approve exactly this change.
-    pub(super) change: Digest,
+    change: Digest,
+    until: Time,
 }
 
 impl Requested {
+    /// For the request of this administrator that is among `all`, unless it has ended already.
+    pub(super) fn new((asked, needed): (u32, u32), sent: &AdminRequest, all: &Requests) -> Self {
+        let own = all.of(sent.administrator).find(|it| is_same(it, sent));
+        let until = own.map_or_else(|| Clock::default().now().wall.into(), |it| it.until);
+        Self { asked, needed, change: own.unwrap_or(sent).digest(), until }
+    }
+
     /// Says what others have to do.
     pub(super) fn report(&self, as_json: bool) -> ExitCode {
-        let Self { asked, needed, change } = self;
+        let Self { asked, needed, change, until } = self;
         if as_json {
-            let change = change.to_string();
-            println!("{}", json!({ "asked": asked, "needed": needed, "change": change }));
+            let (change, until) = (change.to_string(), date(*until));
+            println!(
+                "{}",
+                json!({ "asked": asked, "needed": needed, "change": change, "until": until })
+            );
         } else {
             println!("{self}");
         }
@@ -131,8 +144,7 @@ fn change(session: &Session, change: &Operation) -> anyhow::Result<Outcome> {
         return Ok(Ok(response));
     };
     let after = look().context(Unconfirmed)?;
-    let change = after.of(session.id).find(|it| is_same(it, &sent)).unwrap_or(&sent).digest();
-    let requested = Requested { asked, needed, change };
+    let requested = Requested::new((asked, needed), &sent, &after);
     slips.iter().for_each(|slip| warn(slip, Some(&requested)));
     Err(requested.into())
 }
@@ -224,6 +236,7 @@ pub(super) fn review<'a>(
 ) -> anyhow::Result<Review> {
     let (clients, mut review, mut records) = (session.clients()?, Review::default(), Vec::new());
     for change in changes {
+        review.asked.extend(change.client_record().map(|(id, it)| (id, it.name.clone())));
         if let Operation::SetClient { client, record } = change {
             records.push(record);
             records.extend(clients.iter().find(|it| it.id == *client).map(|it| &it.client));

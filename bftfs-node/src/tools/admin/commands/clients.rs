@@ -7,6 +7,7 @@ use bftfs_certs::{allotted_id, key_of_client};
 use bftfs_config::cluster_file::is_client_name;
 use bftfs_config::identity::Identity;
 use bftfs_fs::approvals::approved_level;
+use bftfs_fs::history::HistoryChange;
 use bftfs_fs::{AdminRequest, Errno, Operation, Outcome, RegisteredClient, Rule, Time};
 use bftfs_proto::Digest;
 use bftfs_proto::auth::PublicKey;
@@ -14,12 +15,14 @@ use bftfs_proto::types::{ClientId, Principal};
 use clap::Args;
 use serde_json::{Value, json};
 
+use super::admission;
 use super::change::{Requested, request};
 use super::handout::{Handout, hand_out};
-use super::rule::{RuleOptions, rule};
+use super::rule::{RuleOptions, first_rule, rule};
 use crate::tools::admin::connection::clients::{KnownClient, Paths, is_admin};
 use crate::tools::admin::connection::{Session, Unconfirmed};
-use crate::tools::admin::wording::review::shown;
+use crate::tools::admin::wording::history::refused_subtree;
+use crate::tools::admin::wording::review::{describe, shown};
 use crate::tools::text;
 
 const GIVE_RULE: &str = "give a complete rule with --read-only or --read-write, --subtree, --uids, \
@@ -105,10 +108,16 @@ pub(super) fn add(session: &Session, add: &Add) -> anyhow::Result<()> {
     let mut id = choose_id(session, &key, name, allotted)?;
     let file = certificate.display();
     options.require_reach(&format!("bftfs-node admin add {name} --certificate {file} ..."))?;
-    let rule = rule(session, options, Rule::default())?;
+    let ((rule, is_missing), path) = (first_rule(session, options)?, options.subtree_path());
     let client = RegisteredClient { name: name.into(), key: Some(key), rule: Some(rule) };
+    let makes_subtree = is_missing || admission::was_asked_before(session, &client, &path)?;
     loop {
-        match change_client(session, id, client.clone(), Some(key), Some(certificate), out) {
+        let change = if makes_subtree {
+            admission::with_subtree(session, id, client.clone(), path.clone())?
+        } else {
+            Operation::SetClient { client: id, record: client.clone() }
+        };
+        match change_client(session, &change, Some(key), Some(certificate), out) {
             // A concurrent command was first.
             Err(error) if error.is::<IdTaken>() => {
                 let next = choose_id(session, &key, name, allotted)?;
@@ -123,18 +132,18 @@ pub(super) fn add(session: &Session, add: &Add) -> anyhow::Result<()> {
 /// Has a record written, and says what the user with this key needs.
 fn change_client(
     session: &Session,
-    id: ClientId,
-    client: RegisteredClient,
+    change: &Operation,
     key: Option<PublicKey>,
     certificate: Option<&Path>,
     out: Option<&Path>,
 ) -> anyhow::Result<()> {
-    let paths = session.paths([&client])?;
+    let (id, client) = change.client_record().expect("it is of a client");
+    let paths = session.paths([client])?;
     let handout = key.map(|key| hand_out(session, id, &client.name, key, out)).transpose()?;
-    let mut written = write_client(session, id, &client);
+    let mut written = write_client(session, change);
     if id == session.id
         && written.as_ref().is_err_and(anyhow::Error::is::<Unconfirmed>)
-        && certificate.and_then(|it| own_record(session, it)).as_ref() == Some(&client)
+        && certificate.and_then(|it| own_record(session, it)).as_ref() == Some(client)
     {
         written = Ok(());
     }
@@ -142,7 +151,14 @@ fn change_client(
         handout.iter().for_each(Handout::withdraw);
     }
     written?;
-    println!("{}", shown(&KnownClient { id, client, listed_only: false }, &paths));
+    if matches!(change, Operation::SetClient { .. }) {
+        println!(
+            "{}",
+            shown(&KnownClient { id, client: client.clone(), listed_only: false }, &paths)
+        );
+    } else {
+        println!("{}", describe(change, None));
+    }
     if let Some(handout) = handout {
         println!("{handout}");
     }
@@ -231,7 +247,13 @@ pub(super) fn set(session: &Session, set: &Set) -> anyhow::Result<()> {
         handout.iter().for_each(|handout| println!("{handout}"));
         return Ok(());
     }
-    change_client(session, id, client, key, certificate, out)
+    change_client(
+        session,
+        &Operation::SetClient { client: id, record: client },
+        key,
+        certificate,
+        out,
+    )
 }
 
 /// The rule to which the options of `set` are applied.
@@ -283,18 +305,14 @@ pub(super) fn revoke(session: &Session, which: &str) -> anyhow::Result<()> {
 
 /// Writes a client's record. Repeats the request while the replicas still index the file
 /// system, or a mount returns the subtree.
-pub(super) fn write_client(
-    session: &Session,
-    client: ClientId,
-    record: &RegisteredClient,
-) -> anyhow::Result<()> {
+pub(super) fn write_client(session: &Session, change: &Operation) -> anyhow::Result<()> {
+    let (client, record) = change.client_record().expect("it is of a client");
     if session.file.is_joint() && is_admin(record) {
         check_administrators(session, client)?;
     }
     let mut waiting = false;
     loop {
-        let operation = Operation::SetClient { client, record: record.clone() };
-        match request(session, operation)? {
+        match request(session, change.clone())? {
             Err(Errno::EBUSY) if waiting => {}
             Err(Errno::EBUSY) => {
                 eprintln!(
@@ -302,6 +320,12 @@ pub(super) fn write_client(
                      subtree; this may take a while"
                 );
                 waiting = true;
+            }
+            Err(errno)
+                if let Operation::ChangeHistory(HistoryChange::Admit(admission)) = change
+                    && let Some(why) = refused_subtree(admission, errno) =>
+            {
+                bail!("\"{}\" was not admitted: {why}", record.name);
             }
             outcome => return check_outcome(&record.name, &outcome),
         }

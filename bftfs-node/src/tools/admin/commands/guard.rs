@@ -32,7 +32,10 @@ pub(super) fn ensure_guarded(session: &Session) -> anyhow::Result<()> {
     if !guarded {
         // Their access stays as it is. With a record, one administrator can still revoke them.
         for known in session.clients()?.iter().filter(|known| known.listed_only) {
-            write_client(session, known.id, &known.client)?;
+            write_client(
+                session,
+                &Operation::SetClient { client: known.id, record: known.client.clone() },
+            )?;
         }
         if let Err(errno) = request(session, Operation::Guard)? {
             bail!("the cluster is not guarded: {errno}");

@@ -3,11 +3,11 @@
 
 use anyhow::{Context as _, bail};
 use bftfs_client::{LAST_RELEASED_LEVEL, LEVEL_PROBE};
-use bftfs_fs::{Errno, LEVEL, Operation, Response, level_approval};
+use bftfs_fs::{AdminRequest, Errno, LEVEL, Operation, Response, Time, level_approval};
 use bftfs_proto::types::ReplicaId;
 use serde_json::json;
 
-use super::change::{Requested, digest, request};
+use super::change::{Requested, request};
 use super::clients::write_client;
 use crate::tools::admin::connection::{NO_ADMINISTRATOR, Session};
 use crate::tools::admin::wording::review::WARNING;
@@ -67,10 +67,12 @@ fn ask_for_level(session: &Session, level: u32) -> anyhow::Result<(u32, Vec<Repl
     }
     approve_level(session, level)?;
     // Another administrator may have asked meanwhile.
-    try_raise(session, level)?.ok_or_else(|| {
-        eprintln!("when the level is raised, {WARNING}");
-        Requested { asked, needed, change: digest(&change) }.into()
-    })
+    if let Some(raised) = try_raise(session, level)? {
+        return Ok(raised);
+    }
+    eprintln!("when the level is raised, {WARNING}");
+    let sent = AdminRequest { administrator: session.id, change, until: Time::default() };
+    Err(Requested::new((asked, needed), &sent, &session.requests()?).into())
 }
 
 fn approve_level(session: &Session, level: u32) -> anyhow::Result<()> {
@@ -79,7 +81,7 @@ fn approve_level(session: &Session, level: u32) -> anyhow::Result<()> {
     match request(session, level_approval(session.id, record.clone(), level)) {
         Err(error) => error.downcast::<Requested>().map(drop),
         // One administrator suffices by now, so the name was changed.
-        Ok(Ok(_)) => write_client(session, session.id, &record),
+        Ok(Ok(_)) => write_client(session, &Operation::SetClient { client: session.id, record }),
         Ok(Err(errno)) => bail!("the approval was not recorded: {errno}"),
     }
 }

@@ -10,6 +10,7 @@ use clap::Args;
 use clap::builder::{OsStringValueParser, TypedValueParser as _};
 use serde_json::json;
 
+use super::admission::{asked_client, check_reservation};
 use super::arguments::name_in_root;
 use super::history::change_history;
 use crate::tools::admin::connection::Session;
@@ -71,14 +72,19 @@ pub(super) fn reserve(session: &Session, reserve: Reserve) -> anyhow::Result<()>
     if let Some(days @ 0..366) = default.map(|it| it.memory_bytes / LOG_MEMORY_BYTES) {
         eprintln!("warning: a busy log uses up the default of --memory in {days} days");
     }
-    change_history(session, &HistoryChange::Reserve { name: reserve.directory, client, balance })
+    let change = HistoryChange::Reserve { name: reserve.directory, client, balance };
+    check_reservation(session, &change)?;
+    change_history(session, &change)
 }
 
 /// A reservation can be removed by the id of a client that has left the cluster file.
 fn payer_id(session: &Session, which: &str, removes: bool) -> anyhow::Result<ClientId> {
     match which.parse() {
         Ok(id) if removes => Ok(ClientId(id)),
-        _ => Ok(session.find(which)?.id),
+        _ => {
+            let asked = asked_client(session, which)?;
+            session.find(which).map(|known| known.id).or_else(|unknown| asked.ok_or(unknown))
+        }
     }
 }
 

@@ -1,10 +1,12 @@
 //! Access rules of clients, as options of the command line.
 
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use anyhow::{bail, ensure};
-use bftfs_fs::{IdRange, Ino, Operation, ROOT, Response, Rule};
+use bftfs_fs::{Errno, IdRange, Ino, Operation, ROOT, Response, Rule};
 use bytes::Bytes;
 use clap::Args;
 
@@ -22,7 +24,7 @@ pub(super) struct RuleOptions {
     #[arg(long, conflicts_with = "read_only")]
     read_write: bool,
     /// The directory that the client sees as its root, as a path in the file system; `/` for all of
-    /// it
+    /// it. `add` makes it if it is missing
     #[arg(long)]
     subtree: Option<PathBuf>,
     /// The users that the client may act as, such as 1000,2000-2999, or `any`
@@ -43,6 +45,12 @@ pub(super) struct RuleOptions {
 }
 
 impl RuleOptions {
+    /// The names of the subtree, with one `/` between them.
+    pub(super) fn subtree_path(&self) -> Bytes {
+        let names = self.subtree.iter().flatten().filter(|it| *it != "/").map(OsStr::as_bytes);
+        Vec::from_iter(names).join(&b'/').into()
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         !(self.read_only || self.read_write || self.admin || self.no_admin)
             && self.subtree.is_none()
@@ -139,12 +147,36 @@ impl FromStr for Squash {
     }
 }
 
+/// The subtree of a rule does not exist.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot find the subtree {}: {name}: {errno}", shown(path.as_os_str().as_bytes()))]
+struct NoSubtree {
+    path: PathBuf,
+    name: String,
+    errno: Errno,
+}
+
 /// Applies the options to the rule `before`.
 pub(super) fn rule(session: &Session, options: &RuleOptions, before: Rule) -> anyhow::Result<Rule> {
     let subtree = match &options.subtree {
         Some(path) => Some(directory(session, path)?).filter(|ino| *ino != ROOT),
         None => before.subtree,
     };
+    rule_within(subtree, options, before)
+}
+
+/// The rule of a new client. It lacks its subtree if that is still to be made.
+pub(super) fn first_rule(session: &Session, options: &RuleOptions) -> anyhow::Result<(Rule, bool)> {
+    let is_missing = |it: &NoSubtree| it.errno == Errno::ENOENT && !options.admin;
+    match rule(session, options, Rule::default()) {
+        Err(error) if error.downcast_ref().is_some_and(is_missing) => {
+            Ok((rule_within(None, options, Rule::default())?, true))
+        }
+        other => other.map(|rule| (rule, false)),
+    }
+}
+
+fn rule_within(subtree: Option<Ino>, options: &RuleOptions, before: Rule) -> anyhow::Result<Rule> {
     let ranges = |ids: &Option<Ids>| ids.as_ref().map(|ids| ids.0.clone());
     let rule = Rule {
         read_only: options.read_only || before.read_only && !options.read_write,
@@ -163,7 +195,6 @@ pub(super) fn rule(session: &Session, options: &RuleOptions, before: Rule) -> an
 
 /// Returns the directory at a path in the file system.
 fn directory(session: &Session, path: &Path) -> anyhow::Result<Ino> {
-    use std::os::unix::ffi::OsStrExt as _;
     let mut at = ROOT;
     for part in path.iter().filter(|part| *part != "/") {
         let name = Bytes::copy_from_slice(part.as_bytes());
@@ -171,8 +202,11 @@ fn directory(session: &Session, path: &Path) -> anyhow::Result<Ino> {
         match request_patiently(session, Operation::Lookup { parent: at, name }, waiting)? {
             Ok(Response::Attributes(found)) => at = found.ino,
             Err(errno) => {
-                let (part, path) = (shown(part.as_bytes()), shown(path.as_os_str().as_bytes()));
-                bail!("cannot find the subtree {path}: {part}: {errno}");
+                bail!(NoSubtree {
+                    path: path.into(),
+                    name: shown(part.as_bytes()).to_string(),
+                    errno
+                });
             }
             Ok(_) => bail!("the replicas sent an unexpected reply"),
         }

@@ -31,7 +31,7 @@ impl Ended {
     /// A word for scripts, and a clause for people.
     pub(crate) fn reason(&self) -> (&'static str, &'static str) {
         match self.ending {
-            Ending::Expired => ("expired", "too few approved it within a day"),
+            Ending::Expired => ("expired", "too few approved it in time"),
             Ending::Replaced => ("replaced", "a later request about the same thing replaced it"),
             Ending::Outdated => ("outdated", "another change of the same thing was made"),
             Ending::Administrators => {
@@ -67,10 +67,7 @@ impl Requests {
 
     /// The clients that administrators ask for, each with its key.
     pub(crate) fn clients(&self) -> impl Iterator<Item = (ClientId, Option<PublicKey>)> {
-        self.waiting.iter().filter_map(|request| {
-            let Operation::SetClient { client, record } = &request.change else { return None };
-            Some((*client, record.key))
-        })
+        self.waiting.iter().filter_map(|it| it.change.client_record()).map(|(id, it)| (id, it.key))
     }
 
     /// Each change, with those who ask for it.

@@ -2,11 +2,12 @@
 
 use std::cmp::Ordering;
 
-use bftfs_fs::Errno;
 use bftfs_fs::history::{
-    Balance, FOR_EVER, HOLDS_MAX, History, HistoryChange, MANUAL_MAX, PATH_BYTES_MAX,
+    Admission, Balance, FOR_EVER, HOLDS_MAX, History, HistoryChange, MANUAL_MAX, PATH_BYTES_MAX,
     PATH_NAMES_MAX, REMOVED_MAX, RESERVATIONS_MAX, RETAINED_MAX, places,
 };
+use bftfs_fs::registry::SUBTREE_NAMES_MAX;
+use bftfs_fs::{Errno, RANGES_MAX};
 use bftfs_node_server::history::quoted_path;
 use bftfs_node_server::period::{HistoryPeriod, date};
 use bftfs_node_server::reservations::{payer, size};
@@ -59,6 +60,9 @@ pub(crate) fn describe(change: &HistoryChange, before: Option<&History>) -> Stri
             format!("ERASE {} (inode {ino})", quoted_path(path))
         }
         HistoryChange::Close { ref path } => format!("close {}", quoted_path(path)),
+        HistoryChange::Admit(ref it) => {
+            format!("admit {:?} to {}", it.record.name, quoted_path(&it.path))
+        }
     }
 }
 
@@ -205,6 +209,33 @@ pub(crate) fn refused_path(path: &[u8], errno: Errno) -> String {
         Errno::ERANGE => format!("there can be {HOLDS_MAX} holds: hold a directory above several"),
         _ => format!("cannot use {path}: {errno}"),
     }
+}
+
+/// Why a client cannot be admitted together with its subtree, if that is because of the subtree.
+pub(crate) fn refused_subtree(admission: &Admission, errno: Errno) -> Option<String> {
+    let path = quoted_path(&admission.path);
+    Some(match errno {
+        Errno::EOPNOTSUPP => format!("there is no {path}. Below level 6, make it on a mount first"),
+        Errno::ESTALE => {
+            format!("there is no {path}, and the client is known: make it on a mount first")
+        }
+        Errno::EEXIST => format!(
+            "{path} exists by now, or another client has the key: check, and repeat `admin add`"
+        ),
+        Errno::ENODATA if admission.is_retained => {
+            format!("{path} would not be retained: approve `admin retain` first; {SEE_RETAINED}")
+        }
+        Errno::ENODATA => format!("{path} would be retained by now: repeat `admin add`"),
+        Errno::ENOTDIR => format!("{path} leads through a file or link: give the real path"),
+        Errno::EINVAL | Errno::ENAMETOOLONG => format!(
+            "the path {path} can have {SUBTREE_NAMES_MAX} names of 255 bytes and no `..`, and the \
+             rule {RANGES_MAX} ranges of users and of groups"
+        ),
+        Errno::ENOSPC => {
+            format!("there is no room for {path}, or for a client: see `bftfs-node admin capacity`")
+        }
+        _ => return None,
+    })
 }
 
 fn reservation(name: &[u8], client: Option<ClientId>, balance: Option<Balance>) -> String {

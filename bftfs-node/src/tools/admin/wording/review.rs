@@ -1,8 +1,9 @@
 //! Says what a change does, in terms of the present names, paths and sizes.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
-use bftfs_fs::history::{History, HistoryChange};
+use bftfs_fs::history::{Admission, History, HistoryChange};
 use bftfs_fs::{Capacity, IdRange, Operation, RegisteredClient};
 use bftfs_node_server::history::quoted_path;
 use bftfs_proto::Digest;
@@ -23,6 +24,8 @@ pub(crate) const WARNING: &str = "a replica that still runs an older program cou
 #[derive(Default)]
 pub(crate) struct Review {
     pub(crate) clients: Vec<KnownClient>,
+    /// The names that the changes give to clients.
+    pub(crate) asked: BTreeMap<ClientId, String>,
     pub(crate) paths: Paths,
     pub(crate) history: Option<History>,
     pub(crate) capacity: Option<Capacity>,
@@ -57,6 +60,12 @@ impl Review {
             });
             let old = old.map(|old| format!(" (until now {old})")).unwrap_or_default();
             format!("have a capacity of {}{old}", bounds(bytes, inodes, memory_bytes))
+        } else if let Operation::ChangeHistory(HistoryChange::Reserve { client: Some(id), .. }) =
+            change
+            && self.clients.iter().all(|it| it.id != *id)
+            && let Some(name) = self.asked.get(id)
+        {
+            format!("{} (client {id} will be {name:?})", describe(change, self.history.as_ref()))
         } else {
             describe_among(&self.clients, change, self.history.as_ref())
         }
@@ -77,8 +86,24 @@ fn bounds(bytes: Option<u64>, inodes: Option<u64>, memory_bytes: Option<u64>) ->
 }
 
 fn with_key(id: ClientId, client: RegisteredClient, paths: &Paths) -> String {
-    let key = client.key.map(|key| format!(", key {}", Digest(key.0))).unwrap_or_default();
+    let key = key_of(&client);
     format!("{}{key}", shown(&KnownClient { id, client, listed_only: false }, paths))
+}
+
+fn key_of(client: &RegisteredClient) -> String {
+    client.key.map(|key| format!(", key {}", Digest(key.0))).unwrap_or_default()
+}
+
+fn admission(Admission { client, record, path, owner, is_retained }: &Admission) -> String {
+    let (uid, gid) = owner;
+    let (kind, owned) = match is_retained {
+        true if !path.contains(&b'/') => ("retained", String::new()),
+        true => ("new retained", format!(" with the owner {uid}:{gid}")),
+        false => ("new", format!(" with the owner {uid}:{gid}")),
+    };
+    let within = format!("within the {kind} directory {}{owned}", quoted_path(path));
+    let known = KnownClient { id: *client, client: record.clone(), listed_only: false };
+    line(&known, &within) + &key_of(record)
 }
 
 /// As [`describe`], with the names of the first administrators, which their records lack.
@@ -117,6 +142,8 @@ pub(crate) fn describe(change: &Operation, before: Option<&History>) -> String {
         }
     } else if let Operation::SetClient { client: id, record: client } = change.clone() {
         with_key(id, client, &Paths::new())
+    } else if let Operation::ChangeHistory(HistoryChange::Admit(it)) = change {
+        admission(it)
     } else if let Operation::RevokeClient { client } = change {
         format!("revoke all access of client {client}")
     } else if let Operation::SetApprovals { needed } = *change {
@@ -148,22 +175,27 @@ pub(crate) fn rule(needed: u32) -> String {
 
 /// One line with a client's name and rule.
 pub(crate) fn shown(known: &KnownClient, paths: &Paths) -> String {
+    let within = match known.client.rule.as_ref().and_then(|rule| rule.subtree) {
+        Some(top) => {
+            let path = paths.get(&top).map(|path| format!(" {}", quoted_path(path)));
+            format!("within directory {top}{}", path.unwrap_or_default())
+        }
+        None => "the whole file system".into(),
+    };
+    line(known, &within)
+}
+
+fn line(known: &KnownClient, within: &str) -> String {
     let mut line = String::new();
-    write(known, &mut line, paths).expect("a string takes all");
+    write(known, &mut line, within).expect("a string takes all");
     line
 }
 
-fn write(known: &KnownClient, f: &mut impl fmt::Write, paths: &Paths) -> fmt::Result {
+fn write(known: &KnownClient, f: &mut impl fmt::Write, within: &str) -> fmt::Result {
     write!(f, "client {} \"{}\": ", known.id, known.client.name)?;
     let Some(rule) = &known.client.rule else { return f.write_str("revoked") };
     f.write_str(if rule.read_only { "read-only" } else { "read-write" })?;
-    match rule.subtree {
-        Some(top) => write!(f, ", within directory {top}")?,
-        None => f.write_str(", the whole file system")?,
-    }
-    if let Some(path) = rule.subtree.and_then(|top| paths.get(&top)) {
-        write!(f, " {}", quoted_path(path))?;
-    }
+    write!(f, ", {within}")?;
     for (what, ranges) in [("user", &rule.uids), ("group", &rule.gids)] {
         let ranges: Vec<_> =
             ranges.iter().map(|IdRange { first, last }| format!("{first}-{last}")).collect();

@@ -1,6 +1,6 @@
 //! A closing ends graces, and uses up nothing that an emergency needs.
 
-use bftfs_fs::approvals::{Ending, REQUEST_NANOS, WAITING_MAX};
+use bftfs_fs::approvals::{Ending, WAITING_MAX, request_nanos};
 use bftfs_fs::history::{HOLDS_MAX, HistoryQuestion, MARGIN_SECS, holds_taken};
 use bftfs_fs::{Errno, LEVEL, Operation, Outcome, Response};
 
@@ -94,9 +94,9 @@ fn closings_crowd_out_no_other_request_waiting_or_ended() {
     assert_eq!(host.by(ADMIN, hold("a")), WAITS);
     let (waiting, ended) = requests(&mut host, HistoryQuestion::RequestsUpTo(LEVEL));
     assert_eq!((waiting.len(), ended), (WAITING_MAX, vec![(close("a/0"), Ending::Displaced)]));
-    host.time += REQUEST_NANOS;
+    host.time += request_nanos(LEVEL);
     fill(&mut host);
-    host.time += REQUEST_NANOS;
+    host.time += request_nanos(LEVEL);
     assert_eq!(host.by(DEPUTY, close("a")), WAITS);
     let ended = requests(&mut host, HistoryQuestion::RequestsUpTo(LEVEL)).1;
     assert_eq!(ended.len(), WAITING_MAX);
