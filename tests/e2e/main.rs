@@ -61,6 +61,7 @@ mod restores;
 mod retention;
 mod returned;
 mod scans;
+mod seal;
 mod sharing;
 mod small_disk;
 mod snapshots;

@@ -49,7 +49,7 @@ fn commands(document: &str) -> Vec<Vec<&str>> {
         let words: Vec<&str> = words.collect();
         if words.first() == Some(&"admin") { [vec!["bftfs-node"], words].concat() } else { words }
     });
-    let programs = ["bftfs-node", "bftfs-mount", "bftfs-certs"];
+    let programs = ["bftfs-node", "bftfs-mount", "bftfs-seal", "bftfs-certs"];
     // `admin = true` is a line of the cluster file.
     words
         .filter(|words| words.len() > 1 && !words.contains(&"=") && programs.contains(&words[0]))

@@ -20,6 +20,7 @@ mod reservations;
 mod retention;
 mod samples;
 mod script;
+mod seals;
 mod sharing;
 mod space;
 mod terms;
@@ -203,6 +204,8 @@ fn scenes_of_level_6(script: &mut Script) {
     script.first_scene("truncations from the end", of_level_5, level6::truncations);
     script.first_scene("allocations that hold room", of_level_5, level6::allocations);
     script.first_scene("rights of open files", of_level_5, level6::open_rights);
+    script.first_scene("seals", of_level_5, seals::seals);
+    script.first_scene("admissions with a subtree", (of_level_5.0, 2), seals::admissions);
 }
 
 fn cluster_file() -> String {

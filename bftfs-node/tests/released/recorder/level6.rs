@@ -13,7 +13,7 @@ use super::script::{
     write,
 };
 
-fn rise(s: &mut Script) {
+pub(super) fn rise(s: &mut Script) {
     for replica in s.open_replicas() {
         s.succeed(replica, [Operation::ReportLevel { level: 6 }]);
     }
@@ -46,7 +46,7 @@ pub(super) fn lanes(s: &mut Script) {
     }
 }
 
-fn ctime(s: &mut Script, who: Actor, ino: Ino) -> Time {
+pub(super) fn ctime(s: &mut Script, who: Actor, ino: Ino) -> Time {
     match s.call(who, Operation::Getattr { ino }) {
         Ok(Response::Attributes(attributes)) => attributes.ctime,
         other => panic!("no attributes: {other:?}"),

@@ -111,6 +111,7 @@ impl Reference {
             HistoryChange::Release { path } => self.set_hold(path, false)?,
             HistoryChange::Close { path } => self.close_path(path)?,
             HistoryChange::Erase { path, ino } => self.erase(at, path, *ino)?,
+            HistoryChange::Admit(admission) => self.make_subtree(at, admission)?,
             HistoryChange::Reserve { name, client, balance } => {
                 self.reserve(name, client.map(|id| id.0), *balance)?;
             }

@@ -2,11 +2,12 @@
 
 use std::ops::Range;
 
+use bftfs_fs::history::Admission;
 use bftfs_fs::{Credentials, Errno, FileType, Ino, ROOT, Time};
 use bytes::Bytes;
 
 use super::history::has_passed;
-use super::{BLOCK, Occasion, Reference, when};
+use super::{BLOCK, Occasion, Reference, in_group, owner, when};
 
 /// What every file has, and what matters if it is retained.
 #[derive(Clone, Copy, Debug, Default)]
@@ -79,6 +80,52 @@ impl Reference {
         file.term.since.get_or_insert(age);
         file.term.is_frozen = (file.term.is_frozen || was_finished) && !thaws;
         file.term.is_frozen |= file.stat.mode & 0o222 == 0 && file.size > 0;
+    }
+
+    pub(crate) fn seal(&mut self, at: Occasion<'_>, ino: u64, value: &[u8]) -> Result<(), Errno> {
+        let (file, age) = (&self.files[&ino], self.history.age(at.now));
+        let Time { sec, nsec } = file.stat.ctime;
+        when(Errno::EINVAL, !value.starts_with(b"sealed "))?;
+        when(Errno::ENODATA, value != format!("sealed ctime={sec}.{nsec:09}").as_bytes())?;
+        let (period, since) = (self.history.periods[&self.top(ino).unwrap()], file.term.since);
+        let ends = period == 0 || has_passed(period, since.unwrap_or(age), age + 600);
+        when(Errno::ERANGE, ends && file.names.is_empty())?;
+        let is_regular = file.stat.kind == FileType::Regular;
+        if file.term.grace.is_some() || is_regular && !file.term.is_frozen {
+            when(Errno::EPERM, !owner(at.who, file))?;
+            let may_keep_sgid = at.who.uid == 0 || in_group(at.who, file.stat.gid);
+            let file = self.at(ino);
+            if is_regular {
+                file.stat.mode &= if may_keep_sgid { !0o222 } else { !0o2222 };
+            }
+            file.stat.ctime = at.now;
+            file.term.since.get_or_insert(age);
+            (file.term.grace, file.term.writer, file.term.is_frozen) = (None, None, is_regular);
+        }
+        Ok(())
+    }
+
+    /// Makes the subtree of a new client. The model has no clients.
+    pub(crate) fn make_subtree(&mut self, at: Occasion<'_>, new: &Admission) -> Result<(), Errno> {
+        let (who, mut after) = (&Credentials::default(), self.clone());
+        let (mut last, mut is_new) = (ROOT.0, false);
+        for name in new.path.split(|byte| *byte == b'/').map(Bytes::copy_from_slice) {
+            is_new = after.find(who, Ino(last), &name)?.is_none();
+            if is_new {
+                let directory = (FileType::Directory, 0o755, 0);
+                after.make(Occasion { who, ..at }, (Ino(last), &name), directory, b"")?;
+            }
+            last = after.find(who, Ino(last), &name)?.unwrap();
+            after.at(last).term.grace.take_if(|_| is_new);
+        }
+        when(Errno::EEXIST, !is_new && !self.history.periods.contains_key(&last))?;
+        when(Errno::ENODATA, after.top(last).is_some() != new.is_retained)?;
+        if is_new {
+            let stat = &mut after.at(last).stat;
+            (stat.uid, stat.gid) = new.owner;
+        }
+        *self = after;
+        Ok(())
     }
 
     /// Begins the periods of files that have grown anew.

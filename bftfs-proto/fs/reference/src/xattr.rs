@@ -194,6 +194,12 @@ impl Reference {
         mode: XattrMode,
     ) -> Outcome {
         let before = self.file(ino)?.clone();
+        if name == "system.bftfs.retention"
+            && self.top(ino.0).is_some()
+            && self.stat(ino.0).nlink > 0
+        {
+            return self.seal(at, ino.0, value).map(|()| Response::Done);
+        }
         check_name(name)?;
         when(Errno::E2BIG, value.len() > 65536)?;
         may_change(at.who, &before, name)?;

@@ -128,7 +128,7 @@ fn a_change_is_made_when_enough_ask_for_exactly_that() {
 }
 
 #[test]
-fn a_request_counts_for_a_day() {
+fn a_request_expires() {
     let mut host = host(3, 2);
     ask(&mut host, 1, &replace(0, 10)).unwrap();
     let until = requests(&mut host)[0].until;

@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 
 const DOCUMENT: &str = include_str!("../../../../docs/semantics.md");
-const TESTS: [(&str, &str); 30] = [
+const TESTS: [(&str, &str); 32] = [
     ("acl", include_str!("acl.rs")),
+    ("admission", include_str!("history/admission.rs")),
     ("append_only", include_str!("history/append_only.rs")),
     ("approvals", include_str!("approvals.rs")),
     ("authors", include_str!("history/authors.rs")),
@@ -31,6 +32,7 @@ const TESTS: [(&str, &str); 30] = [
     ("retention", include_str!("history/retention.rs")),
     ("rights", include_str!("rights.rs")),
     ("rules", include_str!("rules.rs")),
+    ("seals", include_str!("history/seals.rs")),
     ("temporary", include_str!("temporary.rs")),
     ("work", include_str!("work.rs")),
     ("xattr", include_str!("xattr.rs")),

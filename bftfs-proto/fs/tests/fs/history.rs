@@ -1,6 +1,7 @@
 //! Snapshots and retained directories.
 
 mod administration;
+mod admission;
 mod append_only;
 mod authors;
 mod changes;
@@ -20,6 +21,7 @@ mod reservations;
 mod retention;
 mod rig;
 mod room;
+mod seals;
 mod sizing;
 mod times;
 mod twin;

@@ -104,7 +104,7 @@ impl Watcher {
 
     fn administer(&mut self, rng: &mut Rng) {
         let Some((path, file)) = rng.choice(self.paths.clone()) else { return };
-        match rng.u8(..18) {
+        match rng.u8(..20) {
             0 => {
                 self.host.begin_anew();
                 // It has also ended the sessions.
@@ -142,6 +142,11 @@ impl Watcher {
                 for (_, file) in self.paths.iter().filter(|(it, _)| is_below(it)) {
                     self.graces.remove(&file.ino);
                 }
+            }
+            15 | 16 => {
+                let seal = self.host.seal_of(file.ino);
+                assert!(self.call(MAKERS[0], &seal));
+                self.graces.remove(&file.ino);
             }
             _ => self.host.time += rng.u64(..40) * SECOND_NANOS,
         }

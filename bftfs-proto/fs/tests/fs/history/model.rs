@@ -1,12 +1,14 @@
 //! Random operations on the file service and on a model that copies itself for each snapshot.
 
-use bftfs_fs::{Credentials, Operation, ROOT, Response};
+use bftfs_fs::history::{RETENTION_XATTR, seal_value};
+use bftfs_fs::{Credentials, Operation, ROOT, Response, inspect};
 use bftfs_fs_reference::{Occasion, Reference, looks};
 use bftfs_proto::types::{ClientId, SessionId};
 use fastrand::Rng;
 use proptest::collection::vec;
 use proptest::prelude::*;
 
+use super::admission::admit;
 use super::changes::{Changes, NAMES};
 use super::rig::*;
 use crate::harness::*;
@@ -59,13 +61,28 @@ impl Pair {
 
     fn change(&mut self, rng: &mut Rng) {
         let name = rng.choice(NAMES).unwrap();
-        let operation = match rng.u8(..24) {
+        let operation = match rng.u8(..26) {
             0..3 => take(name, rng.choice([0, 60, HOUR, DAY]).unwrap()),
             3 => remove(&[rng.choice(self.model.snapshots()).unwrap_or(1)]),
             4 => retain(name, rng.choice([0, 60, DAY]).unwrap()),
             5..8 => {
                 self.host.time += rng.u64(..HOUR) * SECOND_NANOS;
                 return self.call(replica(0), &root(), &REPORT);
+            }
+            8 => {
+                let path = [name, "/", rng.choice(NAMES).unwrap(), "/c"].concat();
+                admit(
+                    ClientId(rng.u32(100..1 << 30)),
+                    &path[..rng.choice([name.len(), path.len()]).unwrap()],
+                    rng.bool(),
+                )
+            }
+            9 => {
+                let ino = rng.choice(self.model.inos(|_| true)).unwrap();
+                let ctime =
+                    attributes(inspect(&self.host.tree, None, &Operation::Getattr { ino })).ctime;
+                let who = user(rng.u32(..2), 0, &[]);
+                return self.call(ADMIN, &who, &setxattr(ino, RETENTION_XATTR, seal_value(ctime)));
             }
             _ => Changes::new(rng, &self.host.tree, &[]).any(),
         };

@@ -91,7 +91,7 @@ fn from_level_4_a_frozen_file_is_not_opened_for_writing_and_a_temporary_one_free
 }
 
 #[test]
-fn a_file_tells_of_its_retention_in_an_attribute_that_is_neither_listed_nor_set() {
+fn a_file_tells_of_its_retention_in_an_attribute_that_is_not_listed() {
     let mut host = host();
     let top = host.retain_with(true, 60);
     let ino = host.ino(create(top, "f", 0o644));
