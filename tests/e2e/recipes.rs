@@ -36,6 +36,7 @@ fn run(script: &str, outage_secs: u32, first_id: &str) {
             bash.current_dir(lab.cluster.beside("."));
             bash.env("PAGE", page()).env("SCRIPTS", scripts());
             bash.env("DEV", find("bftfs-dev")?).env("NODE", find("bftfs-node")?);
+            bash.env("SEAL", find("bftfs-seal")?);
             bash.env("OUTAGE_SECS", outage_secs.to_string()).env("FIRST_ID", first_id);
             run_script(&mut bash, &format!(r#". "$SCRIPTS/common.sh"; . "$SCRIPTS/{script}.sh""#))
         },

@@ -2,7 +2,7 @@
 # What the tests of the recipes share, beside the functions of tools.rs. The working directory
 # stands for /mnt, /run and /var/log. bob, on b, is root too, and hostile. With FIRST_ID, alice
 # maps her ids to those from there on.
-export TOP=$PWD HOME=$PWD PATH=$PATH:/usr/sbin:$SCRIPTS/../../../scripts
+export TOP=$PWD HOME=$PWD PATH=${SEAL%/*}:$PATH:/usr/sbin:$SCRIPTS/../../../scripts
 job=''
 trap 'for job in $(jobs -p); do kill -KILL -- "-$job" || true; done 2>/dev/null' EXIT
 umask 022

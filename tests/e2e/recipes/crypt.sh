@@ -68,20 +68,14 @@ touch "20/$(printf %0144d 0)"
 fails 'too long' store
 rm "20/$(printf %0144d 0)"
 
-# The check fails until each file is closed, also one that bob has made first.
-close() { recipe 'admin close secrets'; }
-fails 'is not closed' check
-close
+# The check seals each file, also one that bob has made first.
 check
 echo twin | tee 20/$'line\nfeed' >20/confidential-directory/twin
-fails 'No such file' check
+fails '2 differences' check
 rclone --config crypt.conf --crypt-remote b/secrets --no-unicode-normalization copy 20 secret:20
 store
-fails 'is not closed' check
-admin close secrets
-fails 'is not frozen' check
-close
 check
+[[ $(find b/secrets/*/ -type f -exec getfattr -n system.bftfs.retention {} +) != *grace=* ]]
 refused tee -a "$(find b/secrets -type f -size +1M)"
 
 # Another source of that name now replaces nothing. Other directories keep their grace.

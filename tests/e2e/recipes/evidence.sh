@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 store() { recipe '--delete'; }
 remove() { recipe 'rm -rf 17'; }
-close() { recipe 'admin close cases'; }
+seal() { bftfs-seal --source 17 a/cases/17; }
 audit() { recipe '17.receipt'; }
 keeps_source() { fails "$1" remove && [[ -s 17/sub/receipt ]]; }
 
@@ -40,7 +40,7 @@ done
 through_outage store
 diff -r 17 b/cases/17
 
-# bob can change no file. Nor can alice, once the closing has ended her grace.
+# bob can change no file. Nor can alice, once the seal has ended her grace.
 cannot_change() {
     for file in 17/{sub/receipt,image,empty}; do
         refused tee -a "$1/cases/$file"
@@ -48,8 +48,7 @@ cannot_change() {
     done
 }
 cannot_change b
-keeps_source 'is not closed'
-close
+seal
 # With a map she is an ordinary user, whom the modes stop first.
 [[ $FIRST_ID ]] || cannot_change a
 chmod u+w a/cases/17/image
@@ -58,45 +57,40 @@ refused tee -a a/cases/17/image
 
 # The source stays while the cluster lacks a file or a byte of it.
 echo late >17/late
-keeps_source '17/late: No such file'
+keeps_source '17/late": it is missing'
 store
-keeps_source '17/late is not closed'
-close
 echo LATE >17/late
-keeps_source 'late differ'
-refused store
-echo late >17/late
-
-# bob makes an identical file first, and makes it anew around the closing. Then he leaves an empty
-# file with mode 0, which he could replace between the check and the comparison.
-echo twin | tee 17/twin >b/cases/17/twin
-rm b/cases/17/twin
-close
-cp 17/twin b/cases/17
-keeps_source '17/twin is not closed'
-rm b/cases/17/twin
-python3 -c 'import os; os.open("b/cases/17/twin", os.O_CREAT | os.O_WRONLY, 0)'
-close
-keeps_source '17/twin is not closed'
-rm b/cases/17/twin
-
-# His next one stays writable, so he could append to it.
-cp 17/twin b/cases/17
-close
-keeps_source '17/twin is not frozen'
-admin erase cases/17/twin
+keeps_source 'late": its bytes differ'
 store
-close
+seal
+echo late >17/late
+refused store
+echo LATE >17/late
+
+# bob makes an identical file first, and then an empty one with mode 0. Only root seals them.
+echo twin | tee 17/twin >b/cases/17/twin
+touch 17/void
+python3 -c 'import os; os.open("b/cases/17/void", os.O_CREAT | os.O_WRONLY, 0)'
+if [[ $FIRST_ID ]]; then
+    chmod 444 b/cases/17/void
+    keeps_source 'only its owner'
+    rm b/cases/17/{twin,void}
+    store
+fi
+seal
+for name in twin void; do
+    refused rm -f b/cases/17/$name
+    refused tee -a b/cases/17/$name
+done
 cp -a 17 original
 remove
 [[ ! -e 17 ]]
 diff -r original b/cases/17
 
-# More arrives for the closed case.
+# More arrives for the sealed case.
 mkdir -p 17/next
 echo next >17/next/file
 for_path 17/next --delete
-for_path 17/next 'admin close cases'
 for_path 17/next 'rm -rf 17'
 [[ ! -e 17/next && $(<b/cases/17/next/file) == next ]]
 
@@ -109,8 +103,6 @@ start with rsync --bwlimit=100 for_path 17/more '--no-g --inplace'
 await test -s b/cases/17/more/image
 interrupt KILL
 refused for_path 17/more '--no-g --inplace'
-fails 'image is not frozen' for_path 17/more 'rm -rf 17'
-chmod a-w a/cases/17/more/image
 fails differ for_path 17/more 'rm -rf 17'
 mv 17/more 17/again
 for_path 17/again '--no-g --inplace'
@@ -122,15 +114,12 @@ mkdir 21
 echo cover | tee 21/21 >a/cases/21
 echo proof >21/proof
 sync a/cases/21
-for_path 21 'admin close cases'
-fails 'Not a directory' for_path 21 'rm -rf 17'
+fails 'type differs' for_path 21 'rm -rf 17'
 
-# bob plants links to copies that are not retained, and they are closed with all else.
+# bob plants links to copies that are not retained.
 mkdir -p 22 23/sub b/elsewhere/sub b/cases/23
 ln -s ../elsewhere/sub b/cases/22
 ln -s ../../elsewhere/sub b/cases/23/sub
-fails 'symbolic link' for_path 22 'admin close cases'
-admin close cases
 for mount in a b; do
     for case in 22 23; do
         edit="s,( |cases/)17\b,\1$case,g; s,/a/,/$mount/,g"
@@ -142,7 +131,6 @@ done
 # The source is a link to another disk.
 ln -s original 20
 for_path 20 --delete
-for_path 20 'admin close cases'
 for_path 20 'rm -rf 17'
 [[ ! -L b/cases/20 ]]
 diff -r original b/cases/20

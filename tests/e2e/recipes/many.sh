@@ -25,7 +25,6 @@ for_path 18 --delete
 same 18 a/cases/18
 refused tee -a b/cases/18/image
 
-for_path 18 'admin close cases'
 cp -a 18 kept
 for_path 18 'rm -rf 17'
 mv -T kept 18

@@ -26,10 +26,8 @@ mkdir restored
 recipe '-C restored'
 same 19 restored/19
 
-# The source stays while the archive has its grace.
 # A trace would have the texts of the recipe's errors.
 remove() { (set +x; recipe 'rm -rf 19'); }
-fails 'is not closed' remove
 
 # The search finds what is not encrypted.
 echo public-text >a/uploads/plain
@@ -46,32 +44,24 @@ for name in $archive $archive.part; do
     rm "$name"
 done
 
-# bob takes the name for a link to a good archive that is not retained, and then for a copy of it.
+# bob takes the name for a link to a good archive that is not retained.
 bash -c "$(printed 'age -R' | sed 's,to=[^ ]*,to=a/free.age,')"
 rm -f a/uploads/19.tar.age.part
 ln -s ../free.age $archive
-fails 'symbolic link' recipe 'admin close uploads'
-admin close uploads
-fails '' bash -c "$(printed 'rm -rf 19' | sed 's,/a/,/b/,g')"
-admin erase uploads/19.tar.age
-cp a/free.age $archive
-fails 'is not closed' remove
-chmod u+w $archive
-admin close uploads
-fails 'not frozen' remove
+fails 'symbolic link' bash -c "$(printed 'rm -rf 19' | sed 's,/a/,/b/,g')"
 admin erase uploads/19.tar.age
 
+# An archive that differs is not sealed, so it can be replaced.
 store
-recipe 'admin close uploads'
 echo late >19/late
-refused store
 fails 'Only in 19/: late' remove
+store
 mv secret.key elsewhere.key
-rm 19/late
 fails secret.key remove
 mv elsewhere.key secret.key
 remove
 [[ ! -e 19 && -z $(compgen -G 'tmp.*') ]]
+refused rm -f a/uploads/19.tar.age
 
 # From here on, the source is a link.
 ln -s restored/19 19

@@ -44,8 +44,7 @@ impl Recipes {
         let block = |text| printed("recipes.md", text).map(|it| it.replace("7y", period));
         let expire = block("admin expired")?;
         ensure!(expire.contains("cases"), "this is not for /cases: {expire}");
-        // Whichever command the page has for the end of the graces.
-        let store = [block("--delete")?, block(" cases/17\n")?, block("rm -rf 17")?];
+        let store = [block("--delete")?, block("rm -rf 17")?];
         Ok(Self {
             retain: typed(&[block("retain logs")?, block("retain cases")?]),
             expire: typed(&[expire.replace("cases", "logs"), expire]),
@@ -53,7 +52,7 @@ impl Recipes {
         })
     }
 
-    /// Stores this local directory, closes the case and removes the source.
+    /// Stores this local directory, seals it and removes the source.
     pub(super) fn store(&self, case: &str) -> String {
         self.store.replace("17", case)
     }
