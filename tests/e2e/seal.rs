@@ -180,6 +180,7 @@ fn a_confined_user_is_admitted_in_one_round_and_seals_alone() {
         fails 'no retained directory' as admin reserve cases --bytes 9M
         waits retain cases --for 7y --grace 1h
         fails 'no client' as admin reserve cases --client carol --bytes 9M
+        fails 'needs another name' add /.snapshots/monday
         add /cases/typo
         waits reserve cases --client carol --bytes 9M
         reservation=$(as bob approvals | grep -A2 'will be "carol"' | tail -n 1 | cut -d' ' -f10)
@@ -202,5 +203,7 @@ fn a_confined_user_is_admitted_in_one_round_and_seals_alone() {
         carol ./seal --source 17 c/17
         fails 'not permitted' carol rm -f c/17/link
         carol ./seal c
+        carol mkdir -p c/unlisted/18; carol chmod 333 c/unlisted
+        fails 'cannot list it' carol ./seal c/unlisted/18
     "#);
 }

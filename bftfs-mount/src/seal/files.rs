@@ -14,6 +14,9 @@ use rustix::fs::{
 
 use super::work::Problem;
 
+/// The names in a directory, and their inodes.
+pub(super) type Names = BTreeMap<OsString, u64>;
+
 /// One version of one file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Stamp {
@@ -61,8 +64,7 @@ impl Opened {
         format!("/proc/self/fd/{}", self.descriptor.as_raw_fd()).into()
     }
 
-    /// The names in a directory, and their inodes.
-    pub(super) fn names(&self) -> io::Result<BTreeMap<OsString, u64>> {
+    pub(super) fn names(&self) -> io::Result<Names> {
         fs::read_dir(self.handle())?.map(|it| it.map(|it| (it.file_name(), it.ino()))).collect()
     }
 

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry::{Occupied, Vacant};
-use std::ffi::OsString;
 use std::io;
 use std::path::{Path, PathBuf, absolute};
 
@@ -10,7 +9,7 @@ use bftfs_fs::history::RETENTION_XATTR;
 use rustix::fs::lgetxattr;
 use rustix::io::Errno;
 
-use super::files::{Opened, Stamp};
+use super::files::{Names, Opened, Stamp};
 use super::work::Problem;
 
 /// As many as Linux follows in one path.
@@ -43,7 +42,7 @@ pub(super) fn resolve(given: &Path) -> Result<PathBuf, Problem> {
 
 /// The names in directories, which the kernel may have cached wrongly with `actimeo`.
 #[derive(Default)]
-pub(super) struct Listings(BTreeMap<(u64, u64), BTreeMap<OsString, u64>>);
+pub(super) struct Listings(BTreeMap<(u64, u64), Names>);
 
 impl Listings {
     /// Checks that a sealed file has this path. Nothing above a sealed file can be renamed, so it
@@ -55,11 +54,12 @@ impl Listings {
             if directory.stamp.id.0 != file.id.0 {
                 break;
             }
+            let unlisted = |why| {
+                Problem::unsure(above, format_args!("cannot list it, to check the path: {why}"))
+            };
+            let names = self.of(&directory).map_err(unlisted)?;
             // `..` has no name, and is never in another place.
-            if let Some(name) = below.file_name()
-                && self.inode(&directory, name.into()).map_err(Problem::at(above))?
-                    != Some(file.id.1)
-            {
+            if below.file_name().is_some_and(|name| names.get(name) != Some(&file.id.1)) {
                 return Err(Problem::wrong(below, "it was renamed or replaced; run this again"));
             }
             file = directory.stamp;
@@ -67,19 +67,10 @@ impl Listings {
         Ok(())
     }
 
-    fn inode(&mut self, directory: &Opened, name: OsString) -> io::Result<Option<u64>> {
-        let names = match self.0.entry(directory.stamp.id) {
+    fn of(&mut self, directory: &Opened) -> io::Result<&Names> {
+        Ok(match self.0.entry(directory.stamp.id) {
             Occupied(known) => known.into_mut(),
-            Vacant(place) => match directory.names() {
-                // A directory for uploads may only be searchable.
-                Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-                    return Ok(Some(
-                        Opened::any(&directory.handle().join(name), false)?.stamp.id.1,
-                    ));
-                }
-                names => place.insert(names?),
-            },
-        };
-        Ok(names.get(&name).copied())
+            Vacant(place) => place.insert(directory.names()?),
+        })
     }
 }

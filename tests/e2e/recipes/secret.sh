@@ -59,6 +59,9 @@ store
 mv secret.key elsewhere.key
 fails secret.key remove
 mv elsewhere.key secret.key
+# No member of the archive takes the place of what the seal compares it with.
+echo junk >archive
+bash -c "$(printed 'age -R' | sed 's,-c 19/\.,& archive,')"
 remove
 [[ ! -e 19 && -z $(compgen -G 'tmp.*') ]]
 refused rm -f a/uploads/19.tar.age

@@ -1,6 +1,6 @@
 //! Scenes with seals, and with admissions that take one round of approval.
 
-use bftfs_fs::Errno::{EEXIST, EINVAL, ENODATA, ENOENT, EOPNOTSUPP, EPERM, ERANGE, ESTALE};
+use bftfs_fs::Errno::{EACCES, EEXIST, EINVAL, ENODATA, ENOENT, EOPNOTSUPP, EPERM, ERANGE, ESTALE};
 use bftfs_fs::approvals::Ending;
 use bftfs_fs::history::{Admission, HistoryChange, RETENTION_XATTR, seal_value};
 use bftfs_fs::{Ino, Operation, ROOT, RegisteredClient, Rule, XattrMode};
@@ -10,7 +10,9 @@ use super::level6::{ctime, rise};
 use super::requests::expect_requests;
 use super::reservations::reserve;
 use super::retention::retain;
-use super::script::{Actor, SECOND, Script, bytes, create, lookup, mkdir, rmdir, setxattr, write};
+use super::script::{
+    Actor, SECOND, Script, bytes, create, lookup, mkdir, rmdir, set, setxattr, write,
+};
 use super::terms::{options, with_options, written};
 
 fn seal(s: &mut Script, who: Actor, ino: Ino) -> Operation {
@@ -58,6 +60,9 @@ pub(super) fn admissions(s: &mut Script) {
     s.succeed(two, [Operation::Guard]);
     s.refuse(one, ESTALE, [admit(4, "again", false)]);
     s.refuse(one, EINVAL, [admit(3, "a/..", false)]);
+    let foreign = s.file(two, mkdir(ROOT, "foreign"));
+    s.succeed(two, [set(foreign, |set| set.uid = Some(7)), admit(6, "foreign/a", false)]);
+    s.refuse(one, EACCES, [admit(6, "foreign/a", false)]);
     s.succeed(one, [retain.clone(), guest.clone(), room.clone(), admit(5, "home", false)]);
     s.idle(1, 6 * 86_400 * SECOND);
     let (one, two) = (s.open(1), s.open(2));

@@ -110,6 +110,9 @@ impl Reference {
         let (who, mut after) = (&Credentials::default(), self.clone());
         let (mut last, mut is_new) = (ROOT.0, false);
         for name in new.path.split(|byte| *byte == b'/').map(Bytes::copy_from_slice) {
+            let is_own = [0, new.owner.0].contains(&after.stat(last).uid);
+            let is_approved = last == ROOT.0 || self.history.periods.contains_key(&last);
+            when(Errno::EACCES, !is_own && !is_approved)?;
             is_new = after.find(who, Ino(last), &name)?.is_none();
             if is_new {
                 let directory = (FileType::Directory, 0o755, 0);

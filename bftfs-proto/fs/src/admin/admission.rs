@@ -20,13 +20,18 @@ impl Reader<'_> {
     fn missing<'a>(
         &self,
         names: &'a [&'a [u8]],
-        is_retained: bool,
+        &Admission { owner: (uid, _), is_retained, .. }: &Admission,
     ) -> Result<(Ino, &'a [&'a [u8]]), Errno> {
         let (mut last, mut rest) = (ROOT, names);
         while let [name, more @ ..] = rest
             && let (_, Some(found)) = self.find(last, name)?
         {
             (last, rest) = (found.ino, more);
+            // The owner of a parent can replace the subtree, and choose its ACL.
+            let is_foreign = ![0, uid].contains(&self.rights(last)?.uid);
+            if is_foreign && !rest.is_empty() && self.retained_top(last) != Some(last) {
+                return Err(Errno::EACCES);
+            }
         }
         let top = self.retained_top(last);
         // Whoever made it first would choose the client's files, or their protection.
@@ -46,7 +51,7 @@ impl Reader<'_> {
 impl Writer<'_> {
     /// [`crate::history::HistoryChange::Admit`].
     pub(crate) fn admit(&mut self, admission: &Admission, request: &Operation) -> Outcome {
-        let &Admission { client, ref record, ref path, owner, is_retained } = admission;
+        let &Admission { client, ref record, ref path, owner, .. } = admission;
         let names = Vec::from_iter(path.split(|byte| *byte == b'/').take(SUBTREE_NAMES_MAX + 1));
         names.iter().try_for_each(|name| check_name(name))?;
         let rule = record.rule.clone().filter(|it| it.subtree.is_none() && !it.admin);
@@ -57,7 +62,7 @@ impl Writer<'_> {
         self.reader().check_client(client, record)?;
         let (is_guarded, mut place) = (is_guarded(self.tree), (ROOT, &names[..]));
         if !is_guarded || self.is_last_request(request) {
-            place = self.reader().missing(&names, is_retained)?;
+            place = self.reader().missing(&names, admission)?;
             self.start_index();
             if !self.reader().is_indexed() {
                 return Err(Errno::EBUSY);

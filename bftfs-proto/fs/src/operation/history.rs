@@ -115,7 +115,8 @@ pub enum HistoryChange {
     /// approvals of a [`crate::Operation::SetClient`], is logged as one, and has its errors.
     ///
     /// The last request gives EEXIST if the path exists, unless it is a retained directory itself,
-    /// and ENODATA unless [`Admission::is_retained`] is right.
+    /// and ENODATA unless [`Admission::is_retained`] is right. It gives EACCES for a parent that
+    /// belongs to neither root nor the new owner, except for a retained directory itself.
     Admit(Box<Admission>),
 }
 

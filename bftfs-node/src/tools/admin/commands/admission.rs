@@ -18,7 +18,12 @@ pub(super) fn with_subtree(
     path: Bytes,
 ) -> anyhow::Result<Operation> {
     record.rule.iter_mut().for_each(|rule| rule.subtree = None);
-    let top = path.split(|byte| *byte == b'/').next().unwrap_or_default();
+    let mut names = path.split(|byte| *byte == b'/');
+    ensure!(
+        names.clone().all(|name| name != b".snapshots"),
+        "nobody was admitted: mounts show snapshots as .snapshots, so a subtree needs another name"
+    );
+    let top = names.next().unwrap_or_default();
     let is_retained = is_or_will_be_retained(session, top)?;
     let owner = record.rule.as_ref().map(owner).unwrap_or_default();
     let admission = Admission { client, record, path, owner, is_retained };

@@ -222,6 +222,10 @@ pub(crate) fn refused_subtree(admission: &Admission, errno: Errno) -> Option<Str
         Errno::EEXIST => format!(
             "{path} exists by now, or another client has the key: check, and repeat `admin add`"
         ),
+        Errno::EACCES => format!(
+            "a directory above {path} belongs to another user, who could replace it. If that is \
+             meant, make it on a mount first"
+        ),
         Errno::ENODATA if admission.is_retained => {
             format!("{path} would not be retained: approve `admin retain` first; {SEE_RETAINED}")
         }

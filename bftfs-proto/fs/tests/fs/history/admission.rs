@@ -71,6 +71,8 @@ fn whoever_takes_the_path_first_gets_no_client() {
     refuses(&mut host, ("taken", false), Errno::EEXIST);
     refuses(&mut host, ("link/b", false), Errno::ENOTDIR);
     refuses(&mut host, ("taken/b", true), Errno::ENODATA);
+    host.must(chown(taken, Some(666), None));
+    refuses(&mut host, ("taken/b", false), Errno::EACCES);
     assert_eq!([ADMIN, DEPUTY].map(|by| host.by(by, retain("a", DAY))), [WAITS, DONE]);
     refuses(&mut host, ("a/b", false), Errno::ENODATA);
     assert!(host.names(taken).is_empty() && registry::client(&host.tree, GUEST).is_none());
