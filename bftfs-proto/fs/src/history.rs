@@ -58,8 +58,9 @@ pub use self::snapshots::{
 pub use self::terms::{GRACE_SECS_MAX, HOLE_BYTES_MAX};
 pub use crate::files::xattr::RETENTION_XATTR;
 pub use crate::operation::{
-    Admission, AuthorRun, Balance, History, HistoryChange, HistoryQuestion, LegalHold, Reservation,
+    AuthorRun, Balance, History, HistoryChange, HistoryQuestion, LegalHold, Reservation,
     RetainedDirectory, Retention, RetentionTerms, Schedule, Searched, SnapshotInfo,
+    SubtreeAdmission,
 };
 
 /// The record that exists while there is a snapshot, its garbage, a schedule or a retained

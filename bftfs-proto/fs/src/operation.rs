@@ -28,8 +28,8 @@ pub use arguments::{
 pub use authors::AuthorRun;
 pub use clients::{IdRange, RANGES_MAX, RegisteredClient, Rule};
 pub use history::{
-    Admission, History, HistoryChange, HistoryQuestion, LegalHold, RetainedDirectory, Retention,
-    RetentionTerms, Schedule, Searched, SnapshotInfo,
+    History, HistoryChange, HistoryQuestion, LegalHold, RetainedDirectory, Retention,
+    RetentionTerms, Schedule, Searched, SnapshotInfo, SubtreeAdmission,
 };
 pub use reply::{AdminLogEntry, AdminRequest, Capacity, DirectoryEntry, Outcome, Response};
 pub use requests::{EndedRequest, Ending};

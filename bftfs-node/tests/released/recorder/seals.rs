@@ -2,7 +2,7 @@
 
 use bftfs_fs::Errno::{EACCES, EEXIST, EINVAL, ENODATA, ENOENT, EOPNOTSUPP, EPERM, ERANGE, ESTALE};
 use bftfs_fs::approvals::Ending;
-use bftfs_fs::history::{Admission, HistoryChange, RETENTION_XATTR, seal_value};
+use bftfs_fs::history::{HistoryChange, RETENTION_XATTR, SubtreeAdmission, seal_value};
 use bftfs_fs::{Ino, Operation, ROOT, RegisteredClient, Rule, XattrMode};
 use bftfs_proto::types::ClientId;
 
@@ -44,7 +44,7 @@ pub(super) fn seals(s: &mut Script) {
 fn admit(id: u32, path: &str, is_retained: bool) -> Operation {
     let record = RegisteredClient { rule: Some(Rule::default()), ..RegisteredClient::default() };
     let (client, path, owner) = (ClientId(id), bytes(path), (5, 6));
-    let admission = Admission { client, record, path, owner, is_retained };
+    let admission = SubtreeAdmission { client, record, path, owner, is_retained };
     Operation::ChangeHistory(HistoryChange::Admit(admission.into()))
 }
 

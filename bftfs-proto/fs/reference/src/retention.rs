@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use bftfs_fs::history::Admission;
+use bftfs_fs::history::SubtreeAdmission;
 use bftfs_fs::{Credentials, Errno, FileType, Ino, ROOT, Time};
 use bytes::Bytes;
 
@@ -106,7 +106,11 @@ impl Reference {
     }
 
     /// Makes the subtree of a new client. The model has no clients.
-    pub(crate) fn make_subtree(&mut self, at: Occasion<'_>, new: &Admission) -> Result<(), Errno> {
+    pub(crate) fn make_subtree(
+        &mut self,
+        at: Occasion<'_>,
+        new: &SubtreeAdmission,
+    ) -> Result<(), Errno> {
         let (who, mut after) = (&Credentials::default(), self.clone());
         let (mut last, mut is_new) = (ROOT.0, false);
         for name in new.path.split(|byte| *byte == b'/').map(Bytes::copy_from_slice) {

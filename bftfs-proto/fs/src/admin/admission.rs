@@ -4,23 +4,20 @@
 use alloc::vec::Vec;
 
 use crate::admin::guard::is_guarded;
-use crate::admin::registry;
+use crate::admin::registry::{self, SUBTREE_NAMES_MAX};
 use crate::admin::requests::Tally;
 use crate::attributes::{Ino, ROOT};
 use crate::errno::Errno;
 use crate::files::directory::check_name;
-use crate::operation::{Admission, Operation, Outcome, RegisteredClient, Response, Rule};
+use crate::operation::{Operation, Outcome, RegisteredClient, Response, Rule, SubtreeAdmission};
 use crate::state::{Reader, Writer};
-
-/// The most names in the path of a new subtree.
-pub const SUBTREE_NAMES_MAX: usize = 16;
 
 impl Reader<'_> {
     /// The last directory on the path that exists, and the names that can be made below it.
     fn missing<'a>(
         &self,
         names: &'a [&'a [u8]],
-        &Admission { owner: (uid, _), is_retained, .. }: &Admission,
+        &SubtreeAdmission { owner: (uid, _), is_retained, .. }: &SubtreeAdmission,
     ) -> Result<(Ino, &'a [&'a [u8]]), Errno> {
         let (mut last, mut rest) = (ROOT, names);
         while let [name, more @ ..] = rest
@@ -50,8 +47,8 @@ impl Reader<'_> {
 
 impl Writer<'_> {
     /// [`crate::history::HistoryChange::Admit`].
-    pub(crate) fn admit(&mut self, admission: &Admission, request: &Operation) -> Outcome {
-        let &Admission { client, ref record, ref path, owner, .. } = admission;
+    pub(crate) fn admit(&mut self, admission: &SubtreeAdmission, request: &Operation) -> Outcome {
+        let &SubtreeAdmission { client, ref record, ref path, owner, .. } = admission;
         let names = Vec::from_iter(path.split(|byte| *byte == b'/').take(SUBTREE_NAMES_MAX + 1));
         names.iter().try_for_each(|name| check_name(name))?;
         let rule = record.rule.clone().filter(|it| it.subtree.is_none() && !it.admin);

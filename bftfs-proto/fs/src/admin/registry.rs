@@ -20,13 +20,14 @@ use crate::objects;
 use crate::operation::{Operation, Outcome, RegisteredClient, Response, Rule};
 use crate::state::{Reader, Writer};
 
-pub use crate::admin::admission::SUBTREE_NAMES_MAX;
 pub use crate::admin::paths::PATHS_MAX;
 
 /// Maximum number of clients that have a record. From level 2 on, as many again can be revoked.
 pub const CLIENTS_MAX: u32 = 4096;
 /// Maximum number of clients in one [`Response::Clients`].
 pub const CLIENTS_PAGE: usize = 256;
+/// The most names in the path of a new subtree.
+pub const SUBTREE_NAMES_MAX: usize = 16;
 /// The registry as a whole.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Registry {

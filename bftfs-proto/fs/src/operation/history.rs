@@ -115,14 +115,14 @@ pub enum HistoryChange {
     /// approvals of a [`crate::Operation::SetClient`], is logged as one, and has its errors.
     ///
     /// The last request gives EEXIST if the path exists, unless it is a retained directory itself,
-    /// and ENODATA unless [`Admission::is_retained`] is right. It gives EACCES for a parent that
-    /// belongs to neither root nor the new owner, except for a retained directory itself.
-    Admit(Box<Admission>),
+    /// and ENODATA unless [`SubtreeAdmission::is_retained`] is right. It gives EACCES for a parent
+    /// that belongs to neither root nor the new owner, except for a retained directory itself.
+    Admit(Box<SubtreeAdmission>),
 }
 
 /// A new client, and its new subtree.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Admission {
+pub struct SubtreeAdmission {
     /// ESTALE if it has a record.
     pub client: ClientId,
     /// EINVAL unless it has the rule of an ordinary client, without a subtree.

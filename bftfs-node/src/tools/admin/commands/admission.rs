@@ -1,7 +1,7 @@
 //! What lets one round of approval admit a client, make its subtree and reserve room for it.
 
 use anyhow::ensure;
-use bftfs_fs::history::{Admission, HistoryChange};
+use bftfs_fs::history::{HistoryChange, SubtreeAdmission};
 use bftfs_fs::{IdRange, Operation, RegisteredClient, Rule};
 use bftfs_node_server::history::quoted_path;
 use bftfs_proto::types::ClientId;
@@ -26,7 +26,7 @@ pub(super) fn with_subtree(
     let top = names.next().unwrap_or_default();
     let is_retained = is_or_will_be_retained(session, top)?;
     let owner = record.rule.as_ref().map(owner).unwrap_or_default();
-    let admission = Admission { client, record, path, owner, is_retained };
+    let admission = SubtreeAdmission { client, record, path, owner, is_retained };
     Ok(Operation::ChangeHistory(HistoryChange::Admit(admission.into())))
 }
 

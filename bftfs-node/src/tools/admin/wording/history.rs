@@ -3,8 +3,8 @@
 use std::cmp::Ordering;
 
 use bftfs_fs::history::{
-    Admission, Balance, FOR_EVER, HOLDS_MAX, History, HistoryChange, MANUAL_MAX, PATH_BYTES_MAX,
-    PATH_NAMES_MAX, REMOVED_MAX, RESERVATIONS_MAX, RETAINED_MAX, places,
+    Balance, FOR_EVER, HOLDS_MAX, History, HistoryChange, MANUAL_MAX, PATH_BYTES_MAX,
+    PATH_NAMES_MAX, REMOVED_MAX, RESERVATIONS_MAX, RETAINED_MAX, SubtreeAdmission, places,
 };
 use bftfs_fs::registry::SUBTREE_NAMES_MAX;
 use bftfs_fs::{Errno, RANGES_MAX};
@@ -212,7 +212,7 @@ pub(crate) fn refused_path(path: &[u8], errno: Errno) -> String {
 }
 
 /// Why a client cannot be admitted together with its subtree, if that is because of the subtree.
-pub(crate) fn refused_subtree(admission: &Admission, errno: Errno) -> Option<String> {
+pub(crate) fn refused_subtree(admission: &SubtreeAdmission, errno: Errno) -> Option<String> {
     let path = quoted_path(&admission.path);
     Some(match errno {
         Errno::EOPNOTSUPP => format!("there is no {path}. Below level 6, make it on a mount first"),

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use bftfs_fs::history::{Admission, History, HistoryChange};
+use bftfs_fs::history::{History, HistoryChange, SubtreeAdmission};
 use bftfs_fs::{Capacity, IdRange, Operation, RegisteredClient};
 use bftfs_node_server::history::quoted_path;
 use bftfs_proto::Digest;
@@ -94,7 +94,9 @@ fn key_of(client: &RegisteredClient) -> String {
     client.key.map(|key| format!(", key {}", Digest(key.0))).unwrap_or_default()
 }
 
-fn admission(Admission { client, record, path, owner, is_retained }: &Admission) -> String {
+fn admission(
+    SubtreeAdmission { client, record, path, owner, is_retained }: &SubtreeAdmission,
+) -> String {
     let (uid, gid) = owner;
     let (kind, owned) = match is_retained {
         true if !path.contains(&b'/') => ("retained", String::new()),

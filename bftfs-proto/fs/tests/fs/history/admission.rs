@@ -1,6 +1,6 @@
 //! One round of approval admits a client, and gives it a new subtree and a reservation.
 
-use bftfs_fs::history::{Admission, Balance, HistoryChange, HistoryQuestion, reservations};
+use bftfs_fs::history::{Balance, HistoryChange, HistoryQuestion, SubtreeAdmission, reservations};
 use bftfs_fs::{Errno, Operation, Outcome, ROOT, RegisteredClient, Response, Rule, registry};
 use bftfs_proto::types::ClientId;
 
@@ -15,7 +15,7 @@ fn record(client: ClientId) -> RegisteredClient {
 
 pub(super) fn admit(client: ClientId, path: &str, is_retained: bool) -> Operation {
     let (record, path, owner) = (record(client), name(path), (5, 6));
-    let admission = Admission { client, record, path, owner, is_retained };
+    let admission = SubtreeAdmission { client, record, path, owner, is_retained };
     Operation::ChangeHistory(HistoryChange::Admit(admission.into()))
 }
 
