@@ -50,6 +50,8 @@ pub const RECORD_BYTES_MAX: usize = 2 << 20;
 /// themselves, so that votes can overtake them. A large request is only sent again once its
 /// receiver reports that it does not have it.
 pub const BULK_BYTES: usize = 16 << 10;
+/// The size above which a request is proposed only once a quorum has it: [`Cluster::bulk_bytes`].
+pub const UNOFFERED_BYTES_MAX: usize = 64 << 10;
 /// Results up to this size are sent in full by every replica. Of larger ones, one replica sends the
 /// result and the others send its digest.
 pub const RESULT_INLINE_BYTES_MAX: usize = 1024;
@@ -218,7 +220,8 @@ pub struct Cluster {
     /// Total size of the requests in one batch, unless it is a single one. The simulator uses a
     /// small value.
     pub batch_bytes: usize,
-    /// Size above which a message is large. The simulator uses a small value.
+    /// Size above which a request is large: it needs offers, and does not take the fast path. The
+    /// simulator uses a small value.
     pub bulk_bytes: usize,
     /// How long a session may go unused, in nanoseconds. The simulator uses a short time.
     pub session_nanos: u64,
@@ -241,7 +244,6 @@ impl Cluster {
         let ids = (0_u32..).map(|id| ReplicaId(id).as_client());
         clients.extend(ids.zip(replicas.iter().copied()));
         let (checkpoint_interval, window) = (CHECKPOINT_INTERVAL_SEQS, WINDOW_SEQS);
-        let (batch_bytes, bulk_bytes, session_nanos) = (BATCH_BYTES_MAX, BULK_BYTES, SESSION_NANOS);
         Self {
             id,
             replicas,
@@ -250,9 +252,9 @@ impl Cluster {
             clients,
             checkpoint_interval,
             window,
-            batch_bytes,
-            bulk_bytes,
-            session_nanos,
+            batch_bytes: BATCH_BYTES_MAX,
+            bulk_bytes: UNOFFERED_BYTES_MAX,
+            session_nanos: SESSION_NANOS,
             lease_nanos: LEASE_NANOS,
             verify: PublicKey::verify,
         }

@@ -236,6 +236,8 @@ faults! {
     ForgetOwn = "forget-own", forgets_own_changes;
     /// Large requests are proposed and counted against the primary before others have them.
     NoOffers = "no-offers", ignores_offers;
+    /// The primary waits for the offers of all replicas.
+    AllOffers = "all-offers", awaits_all_offers;
     /// The late requests of one client raise the view timeout for all.
     SharedTimeout = "shared-timeout", shares_timeouts;
     /// A client is not charged for the time in which it has recalls open.

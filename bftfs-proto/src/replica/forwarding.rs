@@ -1,18 +1,18 @@
 //! Backups forward requests that the primary may not have received. The view timeout runs only for
-//! these, and for those that it has proposed.
+//! these, and for those that it has proposed. [`super::relay`] sends the copies.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use bftfs_state::Digest;
 
-use crate::config::{BATCH_BYTES_MAX, BULK_BYTES, PIPELINE_BATCHES};
-use crate::message::{Data, Message};
+use crate::config::PIPELINE_BATCHES;
 use crate::service::Service;
 use crate::types::{ClientId, Mono};
 
 use super::pool::HeldRequest;
-use super::suspicion::{Suspicion, account_of};
+use super::relay::Relayed;
+use super::suspicion::Suspicion;
 
 /// A request that is not executed after this time is forwarded to the primary, which may not have
 /// received it.
@@ -21,14 +21,6 @@ pub(super) const FORWARD_NANOS: u64 = 100_000_000;
 const FORWARDED_PER_STATUS_MAX: usize = 8;
 /// The number of batches without a request of a waiting client after which it counts as overlooked.
 const OVERLOOKED_BATCHES: u64 = 2 * PIPELINE_BATCHES;
-/// Large requests are forwarded on arrival only once their session has this fraction of the balance
-/// that makes the primary slow.
-const URGENT_PART: u64 = 4;
-
-/// Whether forwarding this request would send much.
-fn is_costly(body: &HeldRequest) -> bool {
-    body.is_waiting() && body.request.bytes() > BULK_BYTES
-}
 
 impl<S: Service> Suspicion<'_, S> {
     /// Forwards requests that the primary may not have received, a few of each client.
@@ -44,9 +36,18 @@ impl<S: Service> Suspicion<'_, S> {
                 self.pool.mark_forwarded(&digest, now);
                 let overlooked = self.pool.get(&digest).filter(|body| self.is_overlooked(body));
                 if let Some(client) = overlooked.map(|body| body.request.client) {
-                    self.pool.forward_more_of(client);
+                    self.forward_all_of(client);
                 }
             }
+        }
+    }
+
+    /// Forwards the requests of a client that wait, and for a while those that arrive.
+    fn forward_all_of(&mut self, client: ClientId) {
+        let is_new = !self.pool.forwards_on_arrival(client, self.at.now);
+        self.pool.forward_more_of(client, self.at.now);
+        for digest in if is_new { self.pool.waiting_requests_of(client) } else { Vec::new() } {
+            self.forward_at_once(client, &digest);
         }
     }
 
@@ -55,47 +56,25 @@ impl<S: Service> Suspicion<'_, S> {
     fn repeat_oldest(&mut self) {
         while self.pool.oldest_forwarded().is_some_and(|it| !self.must_be_served(&it.digest)) {}
         let Some(oldest) = self.pool.oldest_forwarded() else { return };
-        let is_costly = self.pool.get(&oldest.digest).is_some_and(is_costly);
-        let pause = if is_costly { self.at.timeout / 2 } else { self.at.distance.pause() };
+        let pause = self.at.distance.pause();
         if self.at.now >= oldest.since.max(self.suspicions.repeated).after(pause) {
             self.suspicions.repeated = self.at.now;
             self.forward(&oldest.digest);
         }
     }
 
-    /// The oldest requests of each client that have waited and were not forwarded. Large ones that
-    /// are merely queued are left out: copies of them would slow the primary down further.
+    /// The oldest requests of each client that have waited and were not forwarded.
     fn to_forward(&self) -> Vec<Digest> {
         let clients = self.pool.waiting_clients();
         let share = (FORWARDED_PER_STATUS_MAX / clients.max(1)).max(1);
         let mut taken: BTreeMap<ClientId, usize> = BTreeMap::new();
-        let (mut under_way, mut bytes) = (BTreeSet::new(), 0);
         let old = self.pool.arrived_by(Mono(self.at.now.0.saturating_sub(FORWARD_NANOS)));
-        let due = old.filter(|(_, body)| {
-            let client = body.request.client;
-            if body.is_forwarded() || !body.is_waiting() {
-                under_way.insert(client);
-            }
-            if is_costly(body) {
-                if under_way.contains(&client) || bytes >= BATCH_BYTES_MAX || self.is_queued(body) {
-                    return false;
-                }
-                bytes += body.request.bytes();
-            }
-            let taken = taken.entry(client).or_default();
-            *taken += usize::from(!body.is_forwarded());
-            !body.is_forwarded() && *taken <= share
+        let due = old.filter(|(_, body)| !body.is_forwarded()).filter(|(_, body)| {
+            let taken = taken.entry(body.request.client).or_default();
+            *taken += 1;
+            *taken <= share
         });
         due.map(|(digest, _)| digest).take(FORWARDED_PER_STATUS_MAX.max(clients)).collect()
-    }
-
-    /// Whether the primary probably has this request, which it has not proposed.
-    fn is_queued(&self, body: &HeldRequest) -> bool {
-        let now = self.at.now;
-        let is_served = now < self.pool.decided_at(body.request.client).after(FORWARD_NANOS);
-        let is_late =
-            self.limits(body.request.client).lateness(self.pool.wait_of(body, now)).is_some();
-        self.at.is_catching_up || !is_late && (is_served || self.is_primary_busy())
     }
 
     fn is_primary_busy(&self) -> bool {
@@ -117,7 +96,7 @@ impl<S: Service> Suspicion<'_, S> {
         let is_own = client == self.me.as_client();
         if backup
             && self.pool.get(digest).is_some_and(HeldRequest::is_ready)
-            && (is_own || self.is_worth_a_copy(digest) && self.pool.take_forward_credit(client))
+            && (is_own || self.pool.forwards_on_arrival(client, self.at.now))
             && self.must_be_served(digest)
         {
             self.forward(digest);
@@ -125,24 +104,9 @@ impl<S: Service> Suspicion<'_, S> {
         }
     }
 
-    /// A large request is, if it comes alone and its session is late. Over a thin uplink it may
-    /// reach the primary seconds after this replica.
-    fn is_worth_a_copy(&self, digest: &Digest) -> bool {
-        self.pool.get(digest).filter(|body| body.is_waiting()).is_some_and(|body| {
-            let is_alone = self.pool.wait_of(body, self.at.now).bulk_bytes <= body.request.bytes();
-            let balance = account_of(body).map_or(0, |it| self.suspicions.lateness.of(it));
-            !is_costly(body)
-                || is_alone && balance >= self.limits(body.request.client).balance / URGENT_PART
-        })
-    }
-
     fn forward(&mut self, digest: &Digest) {
-        let waiting = self.pool.get(digest).filter(|body| body.is_waiting());
-        // The primary has what is offered, or fetches one copy.
-        let is_offered = self.offers.is_some_and(|offers| offers.of(digest).is_some());
-        if let Some(body) = waiting.filter(|_| !self.at.is_primary && !is_offered) {
-            let message = Message::Data(Data::Request(body.request.clone()));
-            self.outputs.send_to(self.at.primary, message);
+        if let Some(body) = self.pool.get(digest).filter(|body| body.is_waiting()) {
+            self.relay.push(body.request.client, Relayed::Copy, *digest);
         }
     }
 }

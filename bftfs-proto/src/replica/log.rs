@@ -41,7 +41,12 @@ impl Votes {
 
     /// The number of replicas that voted for `digest` in `view`.
     pub(super) fn count(&self, view: View, digest: &Digest) -> usize {
-        self.0.values().filter(|vote| **vote == (view, *digest)).count()
+        self.voters(view, *digest).count()
+    }
+
+    /// Those replicas.
+    pub(super) fn voters(&self, view: View, digest: Digest) -> impl Iterator<Item = ReplicaId> {
+        self.0.iter().filter(move |(_, vote)| **vote == (view, digest)).map(|(id, _)| *id)
     }
 }
 

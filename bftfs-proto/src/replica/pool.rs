@@ -1,6 +1,7 @@
 //! The requests that a replica holds: from their arrival until the checkpoint after their execution
 //! is stable.
 
+mod credit;
 mod turns;
 mod waits;
 
@@ -12,12 +13,13 @@ use bftfs_state::Digest;
 
 use crate::auth::Reject;
 use crate::config::{
-    BULK_BYTES, CLIENT_PENDING_BYTES_MAX, CLIENT_PENDING_REQUESTS_MAX, REPLICA_PENDING_BYTES_MAX,
-    REPLICA_PENDING_REQUESTS_MAX,
+    CLIENT_PENDING_BYTES_MAX, CLIENT_PENDING_REQUESTS_MAX, REPLICA_PENDING_BYTES_MAX,
+    REPLICA_PENDING_REQUESTS_MAX, UNOFFERED_BYTES_MAX,
 };
 use crate::message::{Batch, Request};
 use crate::types::{ClientId, Mono, Seq};
 
+use credit::{CommonCredit, Credit};
 use turns::Turns;
 pub(super) use waits::Wait;
 use waits::{Moment, PIPELINE_BYTES, Waits};
@@ -60,10 +62,10 @@ pub(super) struct HeldRequest {
     accepted: Option<Moment>,
     /// Its size while it counts as a large request that is not decided, else 0.
     own_bulk_bytes: usize,
-    /// The same as a small request.
-    own_small_bytes: usize,
-    /// Whether it was ready on arrival.
+    /// Whether it is small and was ready on arrival, so that it is proposed on [credit].
     is_unoffered: bool,
+    /// A bit for each replica that has fetched it from this one.
+    fetched_by: u32,
     /// See [`Wait::bulk_bytes`].
     bulk_bytes: usize,
     /// Set once the primary of the present view has it: since when the view timeout runs for it.
@@ -85,8 +87,8 @@ impl HeldRequest {
             began: None,
             accepted: None,
             own_bulk_bytes: 0,
-            own_small_bytes: 0,
             is_unoffered: false,
+            fetched_by: 0,
             bulk_bytes: 0,
             stage: Stage::Waiting,
             held: None,
@@ -126,16 +128,14 @@ struct Queue {
     waiting: VecDeque<Digest>,
     count: usize,
     bytes: usize,
-    /// The size of the client's small requests that are not decided.
-    small_bytes: usize,
+    credit: Credit,
+    /// See [`Turns::clocks`].
+    turns: [u64; 2],
     /// The last batch that contained a request of this client, or the last one executed when the
     /// client began to wait.
     served: Seq,
-    /// How many more requests of this client are forwarded on arrival.
-    forward_next: u32,
-    /// The number at which `forward_next` last started, less one for each request that the primary
-    /// proposed in time without being sent it.
-    forward_quota: u32,
+    /// Until when its requests are forwarded on arrival, and for how many more decided ones.
+    forwards: (Mono, u32),
     /// When a request of this client was last decided that had waited here.
     decided_at: Mono,
 }
@@ -152,10 +152,9 @@ pub(super) struct Pool {
     forwarded: BTreeSet<(Mono, Digest)>,
     queues: BTreeMap<ClientId, Queue>,
     turns: Turns,
+    common_credit: CommonCredit,
     /// The number of requests that have got ready.
     places: u64,
-    /// The size of the undecided small requests that were ready on arrival.
-    unoffered_bytes: usize,
     waits: Waits,
 }
 
@@ -191,14 +190,9 @@ impl Pool {
         self.queues.get(&client).map_or(0, |queue| queue.count)
     }
 
-    /// The size of a client's small requests that are not decided.
-    pub(super) fn small_bytes_of(&self, client: ClientId) -> usize {
-        self.queues.get(&client).map_or(0, |queue| queue.small_bytes)
-    }
-
-    /// The size of the undecided small requests of all clients that have waited for no offers.
-    pub(super) fn unoffered_bytes(&self) -> usize {
-        self.unoffered_bytes
+    /// Whether this request is here, and in no batch up to `seq`.
+    pub(super) fn is_after(&self, digest: &Digest, seq: Seq) -> bool {
+        self.get(digest).is_some_and(|body| body.held.is_none_or(|held| held > seq))
     }
 
     /// The number of requests held.
@@ -293,13 +287,10 @@ impl Pool {
             queue.served = queue.served.max(executed);
         }
         (queue.count, queue.bytes) = (queue.count + 1, queue.bytes + bytes);
-        let own_small_bytes = if bytes > BULK_BYTES { 0 } else { bytes };
-        queue.small_bytes += own_small_bytes;
-        self.unoffered_bytes += if is_ready { own_small_bytes } else { 0 };
         self.pending.insert((now, digest));
         let body = HeldRequest::new(request, signed, now);
-        let body = HeldRequest { own_small_bytes, is_unoffered: is_ready, ..body };
-        self.bodies.insert(digest, body);
+        let is_unoffered = is_ready && bytes <= UNOFFERED_BYTES_MAX;
+        self.bodies.insert(digest, HeldRequest { is_unoffered, ..body });
         if is_ready {
             self.make_ready(&digest, now);
         }
@@ -360,11 +351,6 @@ impl Pool {
         if body.stage == Stage::Waiting {
             leave(&mut self.queues, &body.request);
         }
-        if let Some(queue) = self.queues.get_mut(&body.request.client) {
-            let bytes = mem::take(&mut body.own_small_bytes);
-            queue.small_bytes -= bytes;
-            self.unoffered_bytes -= if body.is_unoffered { bytes } else { 0 };
-        }
         body.stage = Stage::Executed;
         body.began.get_or_insert_with(|| self.waits.moment(body.since));
         self.pending.remove(&(body.since, *digest));
@@ -379,7 +365,7 @@ impl Pool {
             && let Some(queue) = self.queues.get_mut(&body.request.client)
         {
             queue.decided_at = now;
-            queue.forward_quota = queue.forward_quota.saturating_sub((!body.is_forwarded()).into());
+            queue.forwards.1 = queue.forwards.1.saturating_sub(1);
         }
         self.order(digest, seq);
         self.executed(digest);
@@ -408,10 +394,11 @@ impl Pool {
     /// again, in the order of their arrival. Nothing was forwarded to the new primary yet.
     pub(super) fn requeue(&mut self, now: Mono) {
         self.forwarded.clear();
+        self.common_credit = CommonCredit::default();
         let queues = &mut self.queues;
         for queue in queues.values_mut() {
             queue.waiting.clear();
-            (queue.forward_next, queue.forward_quota) = (0, 0);
+            (queue.forwards, queue.credit) = Default::default();
         }
         let mut pending: Vec<_> = self.pending.iter().collect();
         pending.sort_by_key(|(since, digest)| (*since, self.bodies.get(digest).map(|it| it.place)));

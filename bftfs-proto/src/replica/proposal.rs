@@ -58,23 +58,25 @@ impl<S: Service> Replica<S> {
         while self.pipeline.next_seq.get() <= last {
             let trusting = self.faults.proposes_unsigned();
             let patient = self.faults.checks_all_of_forgers();
+            let mut flight = self.pool.in_flight(self.unprepared());
             let (cluster, state, signatures) = (&self.cluster, &self.state, &mut self.signatures);
             let mut forgers: BTreeMap<ClientId, Tag> = BTreeMap::new();
-            let requests = self.pool.next_batch(cluster.batch_bytes, |digest, body| {
-                let request = &body.request;
-                if state.is_done(request) {
-                    return false;
-                }
-                // After one invalid signature of a client, its other signatures are not checked.
-                let known = !patient && forgers.contains_key(&request.client);
-                let good = body.is_checked()
-                    || trusting
-                    || (!known && signatures.is_signed(cluster, digest, request));
-                if !good && body.signed == Signed::Claimed {
-                    forgers.entry(request.client).or_insert_with(|| request.tag());
-                }
-                good
-            });
+            let requests =
+                self.pool.next_batch(cluster.batch_bytes, &mut flight, |digest, body| {
+                    let request = &body.request;
+                    if state.is_done(request) {
+                        return false;
+                    }
+                    // After one invalid signature of a client, its other signatures are not checked.
+                    let known = !patient && forgers.contains_key(&request.client);
+                    let good = body.is_checked()
+                        || trusting
+                        || (!known && signatures.is_signed(cluster, digest, request));
+                    if !good && body.signed == Signed::Claimed {
+                        forgers.entry(request.client).or_insert_with(|| request.tag());
+                    }
+                    good
+                });
             for (client, tag) in forgers {
                 let (pool, outputs) = (&mut self.pool, &mut self.outputs);
                 self.offences.reject_forger(client, tag, pool, outputs, self.faults);
@@ -87,8 +89,18 @@ impl<S: Service> Replica<S> {
                 requests.len() == 1 && self.may_hurry() && self.of_replicas(&requests).is_empty();
             // If a client misses a reply to a large request, it repeats that behind all its others.
             let fast = fast && self.pool.bytes_of(&requests) <= self.cluster.bulk_bytes;
+            // On the fast path, the votes that end the use of credit come late.
+            let fast = fast && self.pool.has_credit(&flight, &requests[0]);
             self.propose_batch(requests, fast);
         }
+    }
+
+    /// The requests that were proposed in this view, and that a quorum is not known to have.
+    fn unprepared(&self) -> impl Iterator<Item = &Digest> {
+        let open = self.log.iter().rev().take_while(|(seq, _)| *seq > self.settled());
+        let open = open.filter(|(_, slot)| slot.prepared.is_none() && slot.decided.is_none());
+        let open = open.filter_map(|(_, slot)| slot.accepted.as_ref());
+        open.filter(|it| it.view == self.view).flat_map(|it| &it.batch.requests)
     }
 
     /// Whether a single request may take the fast path: all replicas take part, and at most one

@@ -34,14 +34,17 @@ enum Event {
 struct Lane {
     free: u64,
     bytes: u64,
+    /// What an offer weighs beside its own size.
+    offered_bytes: u64,
 }
 
 impl Lane {
     /// Returns when a message arrives that is sent at `now`.
     fn carry(&mut self, now: u64, rate: u64, message: &Message) -> u64 {
-        let bytes = message.encode().len() as u64;
+        let is_offer = matches!(message, Message::Offer(..));
+        let bytes = message.encode().len() as u64 + if is_offer { self.offered_bytes } else { 0 };
         self.bytes += bytes;
-        if bytes <= BULK_BYTES as u64 && !matches!(message, Message::Offer(..)) {
+        if bytes <= BULK_BYTES as u64 && !is_offer {
             return now + DELAY;
         }
         self.free = self.free.max(now) + bytes * SECOND / rate;
@@ -67,12 +70,10 @@ struct World {
 }
 
 impl World {
-    /// A client with a session. `bulk_bytes` is the size above which a message is large.
-    fn new(rate: u64, how: How, bulk_bytes: usize) -> Self {
-        let mut cluster = cluster(N);
-        cluster.bulk_bytes = bulk_bytes;
-        let client = Client::new(cluster, ClientId(1), client_signer(1), 9, at(0));
-        let (up, down) = (Lane::default(), Lane::default());
+    /// A client with a session. A request that it repeats takes `offered_bytes` of the link.
+    fn new(rate: u64, how: How, offered_bytes: u64) -> Self {
+        let client = Client::new(cluster(N), ClientId(1), client_signer(1), 9, at(0));
+        let (up, down) = (Lane { offered_bytes, ..Lane::default() }, Lane::default());
         let (events, have) = (BTreeMap::new(), BTreeMap::new());
         let (submitted, completed, count, now) = (0, 0, 0, 0);
         let mut world =
@@ -209,8 +210,8 @@ struct Run {
 }
 
 /// Writes or reads everything with `threads` threads, each one operation after the other.
-fn run(rate: u64, how: How, threads: u64, bulk_bytes: usize) -> Run {
-    let mut world = World::new(rate, how, bulk_bytes);
+fn run(rate: u64, how: How, threads: u64, offered_bytes: u64) -> Run {
+    let mut world = World::new(rate, how, offered_bytes);
     let start = world.now;
     (0..threads).for_each(|_| world.submit());
     while world.completed < PIECES {
@@ -225,7 +226,7 @@ fn run(rate: u64, how: How, threads: u64, bulk_bytes: usize) -> Run {
 fn data_crosses_a_slow_link_once() {
     for rate in [1_000_000_000 / 8, 100_000_000 / 8] {
         for (how, most) in [(How::Ordered, 4.5), (How::Read, 1.5)] {
-            let [one, many] = [1, 16].map(|threads| run(rate, how, threads, BULK_BYTES));
+            let [one, many] = [1, 16].map(|threads| run(rate, how, threads, 0));
             println!("{rate} bytes a second, {how:?}: one {one:?}, many {many:?}");
             assert!(one.times < most && many.times < most, "{how:?}: {one:?} {many:?}");
             assert!(many.took <= one.took, "{how:?}: {one:?} {many:?}");
@@ -235,6 +236,6 @@ fn data_crosses_a_slow_link_once() {
 
 #[test]
 fn without_offers_data_crosses_a_slow_link_many_times() {
-    let again = run(100_000_000 / 8, How::Ordered, 16, usize::MAX);
+    let again = run(100_000_000 / 8, How::Ordered, 16, PIECE as u64);
     assert!(again.times > 8.0, "{again:?}");
 }

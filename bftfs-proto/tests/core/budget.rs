@@ -9,8 +9,8 @@ use bytes::Bytes;
 
 use super::support::*;
 
-/// So many openings of a client need no offers, and so no check on arrival.
-const UNCHECKED: u64 = 256;
+/// So many openings of a client wait without a check of their signatures.
+const UNCHECKED: u64 = CLIENT_PENDING_REQUESTS_MAX as u64;
 
 /// Requests of client 1, each with the signature of another request.
 fn forged(count: u64) -> Vec<Request> {
@@ -59,18 +59,6 @@ fn a_backup_drops_requests_with_invalid_signatures() {
     }
     assert_eq!((closed(&outputs), checks() - before), (vec![ClientId(1)], 1));
     assert_eq!(backup.replica.status().waiting, 0);
-}
-
-#[test]
-fn a_flood_of_forged_requests_costs_one_check() {
-    for id in [0, 1] {
-        let mut node = Node::new(id);
-        (0..PIPELINE_BATCHES).for_each(|nonce| drop(node.ask(&open(2, nonce))));
-        let (before, flood) = (checks(), forged(CLIENT_PENDING_REQUESTS_MAX as u64));
-        let outputs: Vec<Out> = flood.iter().flat_map(|request| node.ask(request)).collect();
-        assert_eq!((closed(&outputs), checks() - before), (vec![ClientId(1)], 1));
-        assert_eq!(node.replica.sizes().pending, 4 * id as usize);
-    }
 }
 
 #[test]

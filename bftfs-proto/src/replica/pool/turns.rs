@@ -2,6 +2,8 @@
 //!
 //! Clients take turns. Those whose next request is small have turns of their own, which come first
 //! in every other batch. So a small request does not wait for a large one of each other client.
+//! A turn is as long as its bytes, up to [`BULK_BYTES`]. So a client that sends little, such as an
+//! administrator, waits for no number of others that send much.
 
 use alloc::vec::Vec;
 
@@ -10,12 +12,14 @@ use bftfs_state::Digest;
 use crate::config::{BATCH_REQUESTS_MAX, BULK_BYTES};
 use crate::types::ClientId;
 
+use super::credit::InFlight;
 use super::{HeldRequest, Pool, Signed};
 
 #[derive(Debug, Default)]
 pub(super) struct Turns {
-    /// The clients that were served last for a small request and for a large one.
-    last: [ClientId; 2],
+    /// Where the first request of the latest turn has ended, in bytes, for small and for large
+    /// ones. Each client has the same for its last request (self-clocked fair queueing).
+    clocks: [u64; 2],
     /// Whether the last batch began with a large request.
     was_large: bool,
 }
@@ -28,6 +32,7 @@ impl Pool {
     pub(in crate::replica) fn next_batch(
         &mut self,
         bytes_max: usize,
+        flight: &mut InFlight,
         mut admit: impl FnMut(&Digest, &HeldRequest) -> bool,
     ) -> Vec<Digest> {
         let (mut batch, mut bytes) = (Vec::new(), 0);
@@ -43,11 +48,19 @@ impl Pool {
                     && batch.len() < BATCH_REQUESTS_MAX
                     && let Some((digest, size)) = self.peek(client)
                     && (for_large || size <= BULK_BYTES || clients == 1 || batch.is_empty())
+                    && self.has_credit(flight, &digest)
                 {
                     if !batch.is_empty() && bytes + size > bytes_max {
                         return batch;
                     }
-                    self.queues.get_mut(&client).expect("it has a request").waiting.pop_front();
+                    let (kind, end) =
+                        (usize::from(for_large), self.end_of_turn(client, for_large, size));
+                    if taken == 0 {
+                        self.turns.clocks[kind] = self.turns.clocks[kind].max(end);
+                    }
+                    let queue = self.queues.get_mut(&client).expect("it has a request");
+                    queue.turns[kind] = end;
+                    queue.waiting.pop_front();
                     let body = self.bodies.get_mut(&digest).expect("it waits");
                     if !admit(&digest, body) {
                         self.discard(&digest);
@@ -57,7 +70,7 @@ impl Pool {
                     if batch.is_empty() {
                         self.turns.was_large = for_large;
                     }
-                    self.turns.last[usize::from(for_large)] = client;
+                    flight.add(body);
                     batch.push(digest);
                     (bytes, taken) = (bytes + size, taken + 1);
                 }
@@ -66,15 +79,27 @@ impl Pool {
         batch
     }
 
+    /// Where a client's turn for a request of this size would end. One that has been idle begins
+    /// the longest turn behind the others, so that it comes first.
+    fn end_of_turn(&self, client: ClientId, for_large: bool, size: usize) -> u64 {
+        let kind = usize::from(for_large);
+        let own = self.queues.get(&client).map_or(0, |queue| queue.turns[kind]);
+        let earliest = self.turns.clocks[kind].saturating_sub(BULK_BYTES as u64);
+        own.max(earliest) + size.min(BULK_BYTES) as u64
+    }
+
     /// The clients whose next request is large, or else small.
     fn clients_in_turn(&mut self, for_large: bool) -> Vec<ClientId> {
-        let last = self.turns.last[usize::from(for_large)];
         let waiting = self.queues.iter().filter(|(_, queue)| queue.count > 0);
-        let mut clients: Vec<ClientId> = waiting.map(|(id, _)| *id).collect();
-        clients.sort_by_key(|id| *id <= last);
-        clients
-            .retain(|id| self.peek(*id).is_some_and(|(_, size)| (size > BULK_BYTES) == for_large));
-        clients
+        let clients: Vec<ClientId> = waiting.map(|(id, _)| *id).collect();
+        let turns = clients.into_iter().filter_map(|id| {
+            let (_, size) = self.peek(id).filter(|(_, size)| (*size > BULK_BYTES) == for_large)?;
+            let last = self.queues[&id].turns[usize::from(for_large)];
+            Some((self.end_of_turn(id, for_large, size), last, id))
+        });
+        let mut turns: Vec<_> = turns.collect();
+        turns.sort_unstable();
+        turns.into_iter().map(|(.., id)| id).collect()
     }
 
     /// The oldest waiting request of `client`, and its size. Drops those that were ordered in the

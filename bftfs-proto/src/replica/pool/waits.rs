@@ -1,6 +1,7 @@
 //! How long the requests in the pool have waited, and which of them the primary is known to have.
 
 use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
 use core::mem;
 
 use bftfs_state::Digest;
@@ -8,13 +9,13 @@ use bftfs_state::Digest;
 use crate::config::{BATCH_BYTES_MAX, BULK_BYTES, PIPELINE_BATCHES};
 use crate::types::{ClientId, Mono, Seq};
 
-use super::{HeldRequest, Pool};
+use super::{HeldRequest, Pool, Queue};
 
-/// The initial number of requests of a client that are forwarded to the primary on arrival, after
-/// the primary has overlooked one. Doubles each time that happens again, up to [`FORWARDED_MAX`].
-const FORWARDED_MIN: u32 = 64;
-/// See [`FORWARDED_MIN`].
-const FORWARDED_MAX: u32 = 2048;
+/// For so many nanoseconds the requests of a client are forwarded to the primary on arrival, after
+/// the primary has overlooked one.
+const OVERLOOKED_NANOS: u64 = 5_000_000_000;
+/// So are at least so many of them, however slowly they come.
+const OVERLOOKED_REQUESTS: u32 = 64;
 /// The size of the batches in flight.
 pub(super) const PIPELINE_BYTES: usize = 4 * BATCH_BYTES_MAX;
 const _: () = assert!((PIPELINE_BYTES / BATCH_BYTES_MAX) as u64 == PIPELINE_BATCHES);
@@ -185,17 +186,25 @@ impl Pool {
     /// a request of this client until it was forwarded, although it could have. If the primary
     /// ignores a client, or a client does not send to its primary, that now costs a message and no
     /// time.
-    pub(in crate::replica) fn forward_more_of(&mut self, client: ClientId) {
+    pub(in crate::replica) fn forward_more_of(&mut self, client: ClientId, now: Mono) {
         if let Some(queue) = self.queues.get_mut(&client) {
-            queue.forward_quota = (2 * queue.forward_quota).clamp(FORWARDED_MIN, FORWARDED_MAX);
-            queue.forward_next = queue.forward_quota;
+            queue.forwards = (now.after(OVERLOOKED_NANOS), OVERLOOKED_REQUESTS);
         }
     }
 
-    /// Whether a request of this client, which just arrived, is one of those.
-    pub(in crate::replica) fn take_forward_credit(&mut self, client: ClientId) -> bool {
-        let queue = self.queues.get_mut(&client).filter(|queue| queue.forward_next > 0);
-        queue.map(|queue| queue.forward_next -= 1).is_some()
+    /// Whether a request of this client, which arrives now, is one of those.
+    pub(in crate::replica) fn forwards_on_arrival(&self, client: ClientId, now: Mono) -> bool {
+        self.queues
+            .get(&client)
+            .is_some_and(|Queue { forwards, .. }| now < forwards.0 || forwards.1 > 0)
+    }
+
+    /// Its ready requests that were neither proposed nor forwarded, the oldest first.
+    pub(in crate::replica) fn waiting_requests_of(&self, client: ClientId) -> Vec<Digest> {
+        let all = self.queues.get(&client).into_iter().flat_map(|queue| &queue.waiting);
+        let waits =
+            |it: &Digest| self.get(it).is_some_and(|it| it.is_waiting() && !it.is_forwarded());
+        all.copied().filter(waits).collect()
     }
 
     /// The last batch that served this client.

@@ -106,7 +106,7 @@ fn after_a_forged_block_another_replica_is_asked_at_once() {
 }
 
 /// The primary proposes requests that replica 3 lacks, and ignores its FETCHes. Others have
-/// accepted them, so one of those is asked at the same time.
+/// accepted them, so one of those is asked first.
 #[test]
 fn a_primary_that_ignores_fetches_does_not_cost_a_pause_for_each() {
     let net = &mut Net::new(4);
@@ -125,7 +125,7 @@ fn a_primary_that_ignores_fetches_does_not_cost_a_pause_for_each() {
         asked
     };
     let asked: Vec<Vec<End>> = (0..6).map(&mut first_round).collect();
-    assert_eq!(asked, [[Machine(0), Machine(1)]; 6]);
+    assert_eq!(asked, [[Machine(1)]; 6]);
 }
 
 /// The liar has kept all certificates. It offers each until its state is being fetched.

@@ -105,21 +105,14 @@ fn assert_made(net: &mut Net, ticket: u64, reader: usize, number: u32) {
     assert_eq!(net.call(reader, lookup(ROOT, &(number + 1).to_string())), Err(Errno::ENOENT));
 }
 
-#[test]
-fn a_client_that_fills_its_quota_at_the_primary_changes_no_view_and_no_answer() {
-    assert!(!crowded_primary(CLIENT_PENDING_REQUESTS_MAX, 2500));
-}
-
-#[test]
-fn a_client_with_a_long_queue_at_the_primary_changes_no_view_and_no_answer() {
-    assert!(!crowded_primary(CLIENT_PENDING_REQUESTS_MAX - 64, 2500));
-}
-
 /// No request is overdue. But backups have to fetch the queue, so over these links the calls of the
 /// other mount are late, and the view does change after 2 s.
 #[test]
-fn a_short_queue_at_the_primary_changes_no_view_within_a_second() {
-    assert!(!crowded_primary(SIGNED_TOGETHER_MAX, 1000));
+fn a_queue_at_the_primary_changes_no_answer_and_no_view_within_a_second() {
+    let most = CLIENT_PENDING_REQUESTS_MAX;
+    for waiting in [SIGNED_TOGETHER_MAX, most - 64, most] {
+        assert!(!crowded_primary(waiting, 1000), "{waiting}");
+    }
 }
 
 #[test]

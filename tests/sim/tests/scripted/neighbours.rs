@@ -4,8 +4,10 @@
 
 mod accomplices;
 mod cancelling;
+mod credit;
 mod crowds;
 mod delaying;
+mod floods;
 mod innocent;
 mod mishaps;
 mod offers;
@@ -15,4 +17,5 @@ mod safety;
 mod scene;
 mod sites;
 #[cfg(feature = "faults")]
+mod unequal;
 mod withholding;

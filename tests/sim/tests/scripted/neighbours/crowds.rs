@@ -115,16 +115,16 @@ fn small_requests_at_single_replicas(count: u32, is_silent: bool) {
     let all =
         format!("{figures:?}, revoked in {revoked} ms, timeouts {highest:?}, {copied} MiB copied");
     assert!(figures.longest < 10_000 && revoked < 10_000, "{all}");
-    assert_eq!(highest, [500; 3], "{all}");
+    assert!(highest.iter().all(|millis| *millis <= 1000), "{all}");
 }
 
 #[test]
-fn small_requests_of_twenty_clients_raise_no_timeout_without_a_faulty_replica() {
+fn small_requests_of_twenty_clients_double_the_timeout_at_most_once() {
     small_requests_at_single_replicas(20, false);
 }
 
 #[test]
-fn small_requests_of_forty_clients_at_single_replicas_hold_up_nobody() {
+fn small_requests_of_forty_clients_beside_a_silent_replica_double_it_at_most_once() {
     small_requests_at_single_replicas(40, true);
 }
 

@@ -73,14 +73,14 @@ fn false_complaints_change_nothing() {
     assert_eq!((status.view, status.rejects_by.get("client 4")), (0, None));
 }
 
-/// The client keeps 40 requests at a time from the primary, which fetches one after the other.
+/// The client keeps 40 requests at a time from the primary, which has to fetch them.
 #[test]
 fn a_client_with_late_requests_changes_few_views() {
     let (mut scene, mut rogue) = scene();
     scene.spread(Sites::new(20, 20), &[2, 3, 1]);
     endure(&mut scene, 60, 100, |scene| {
         for slot in 0..40 {
-            let (to, large) = (backups(&scene.net), write(scene.log, 0, 100 << 10));
+            let (to, large) = (backups(&scene.net), write(scene.log, 0, 160 << 10));
             let request = rogue.next_of(&scene.net, slot, large);
             rogue.send(&mut scene.net, &to, &request);
         }

@@ -9,6 +9,8 @@ use super::sites::{AWAY, Sites};
 /// At each of these sites, a program writes a large file in a new directory.
 fn copies(sites: Sites, homes: &[usize], seconds: u64) {
     let (mut scene, megabits) = (Scene::new(false), sites.megabits[0]);
+    // While a replica is left out, a line cannot take the fast path.
+    let median = (2 * sites.trips[0][1] + 10).max(250);
     let start = |home: &usize| {
         let mount = scene.net.default_mount(USER);
         let made = scene.net.plain(mount, mkdir(ROOT, &home.to_string()));
@@ -29,7 +31,7 @@ fn copies(sites: Sites, homes: &[usize], seconds: u64) {
     }
     let (figures, copied) = (scene.figures(), scene.copied_bytes() >> 20);
     let all = format!("{figures:?}, {begun} MiB written, {copied} MiB between replicas");
-    assert!(figures.median < 250 && figures.longest < 500 && figures.views == 0, "{all}");
+    assert!(figures.median < median && figures.longest < 500 && figures.views == 0, "{all}");
     // An uplink carries each byte three or four times.
     assert!(
         2 * copied <= begun && begun >= homes.len() as u64 * seconds * megabits / 8 / 5,

@@ -3,7 +3,7 @@
 use bftfs_fs::LEVEL;
 use bftfs_proto::Digest;
 use bftfs_proto::auth::Signature;
-use bftfs_proto::config::CLIENT_PENDING_REQUESTS_MAX;
+use bftfs_proto::config::{BULK_BYTES, CLIENT_PENDING_REQUESTS_MAX};
 use bftfs_proto::engine::Input;
 use bftfs_proto::message::{Data, Message, OfferedRequest, Request};
 use bftfs_proto::types::{ClientId, ReplicaId};
@@ -80,14 +80,14 @@ fn a_request_that_all_have_is_proposed_at_once() {
 }
 
 #[test]
-fn a_replica_that_makes_no_offers_is_waited_for_once() {
+fn a_replica_that_makes_no_offers_is_not_waited_for() {
     let (net, mount) = &mut cluster(LEVEL);
     net.hosts[3].runs = false;
     let waits = [(); 3].map(|()| {
         let (ticket, _) = submit(net, *mount);
         millis(net, ticket)
     });
-    assert_eq!(waits, [300, 0, 0]);
+    assert_eq!(waits, [0; 3]);
 }
 
 /// Replica 3 hears nothing, and repeats an offer that the others have long executed.
@@ -248,11 +248,20 @@ fn a_client_cannot_keep_its_request_from_the_primary_by_filling_its_quota_there(
         let scene = &mut Scene::new(true);
         let net = &mut scene.net;
         let mut rogue = Rogue::new(net);
-        // Backups have to fetch the first, and after that all need offers.
+        // Backups have to fetch the first, and after that the client lacks the credit for bulk.
         let first = rogue.junk(net, 1);
+        net.rule(|it| {
+            if matches!(it.message, Message::Fetch(_)) {
+                Routing::Delay(30 * MILLI)
+            } else {
+                Routing::Pass
+            }
+        });
         rogue.send(net, &[0], &first);
         net.run(100 * MILLI);
-        let junk = Vec::from_iter((0..CLIENT_PENDING_REQUESTS_MAX).map(|_| rogue.junk(net, 1)));
+        net.heal();
+        let junk = (0..CLIENT_PENDING_REQUESTS_MAX).map(|_| rogue.junk(net, BULK_BYTES));
+        let junk = Vec::from_iter(junk);
         junk.iter().for_each(|it| rogue.send(net, &[0], it));
         // A faulty backup offers them to the primary alone.
         let digests = Vec::from_iter(junk.iter().map(|it| it.digest(&net.cluster.id)));
@@ -282,19 +291,50 @@ fn a_request_that_one_replica_has_is_dropped_after_a_minute() {
     assert_eq!((waiting, views(net)), ([1, 0], 0));
 }
 
-/// The primary needs offers for a request that needs none at replica 1, and no copy gets through.
+/// A primary of 0.5.0 waits for that. The request comes before its offer, or after it.
 #[test]
-fn a_backup_does_not_suspect_a_primary_that_waits_for_offers_of_a_small_request() {
+fn a_backup_answers_the_offer_of_a_small_request() {
     let scene = &mut Scene::new(true);
     let net = &mut scene.net;
     let mut rogue = Rogue::new(net);
     let request = rogue.next(net, write(scene.log, 0, 1));
-    net.lose(|it| matches!(it.message, Message::Data(Data::Request(_))));
+    net.sent.clear();
     rogue.send(net, &[1], &request);
-    for _ in 0..3 {
-        net.say(Machine(0), Machine(1), offers(USER, &[request.digest(&net.cluster.id)]));
-        net.run(SECOND);
+    for to in [1, 2] {
+        net.say(Machine(0), Machine(to), offers(USER, &[request.digest(&net.cluster.id)]));
     }
-    let status = net.hosts[1].replica.status();
-    assert!(status.waiting == 1 && status.suspicions.is_empty(), "{}", net.summary());
+    rogue.send(net, &[2], &request);
+    net.run(MILLI);
+    let is_answer = |it: &&Packet| it.to == Machine(0) && matches!(it.message, Message::Offers(_));
+    let answers = Vec::from_iter(net.sent.iter().filter(is_answer).map(|it| it.from));
+    assert_eq!(answers, [1, 2, 3].map(Machine), "the last one has fetched it");
+}
+
+/// Replica 3 lacks the first request, and replica 2 the second. No copy gets through.
+#[test]
+fn a_request_waits_for_the_quorum_that_has_the_earlier_ones() {
+    let (net, mount) = &mut cluster(LEVEL);
+    net.lose(|it| brings(it, &[3]) || is_copy(it));
+    let (ticket, first) = submit(net, *mount);
+    assert_eq!(millis(net, ticket), 0);
+    net.lose(|it| brings(it, &[2]) || is_copy(it));
+    let (_, second) = submit(net, *mount);
+    net.run(50 * MILLI);
+    assert_eq!(proposed(net), [first]);
+    net.say(Machine(3), Machine(0), offers(1, &[first]));
+    net.run(MILLI);
+    assert_eq!(proposed(net), [first, second]);
+}
+
+/// The second would need no offers by itself, and the first waits for those of replica 2.
+#[test]
+fn bulk_does_not_overtake_a_large_request_of_its_mount() {
+    let (net, mount) = &mut cluster(LEVEL);
+    net.hosts[3].runs = false;
+    net.rule(|it| if brings(it, &[2]) { Routing::Delay(50 * MILLI) } else { Routing::Pass });
+    let (_, first) = submit(net, *mount);
+    let ticket = net.submit(*mount, write(bftfs_fs::ROOT, 0, BULK_BYTES));
+    let second = net.last_request(*mount).digest(&net.cluster.id);
+    millis(net, ticket);
+    assert_eq!(proposed(net)[..2], [first, second]);
 }

@@ -1,6 +1,7 @@
 //! A cluster with a logger, which has a line ordered and then pauses for 200 ms.
 
 use std::mem;
+use std::ops::Range;
 
 use bftfs_fs::{Ino, Operation, ROOT, RegisteredClient, Rule};
 use bftfs_proto::engine::Input;
@@ -148,6 +149,32 @@ impl Scene {
             self.run(10 * MILLI);
         }
         begun - depth as u64
+    }
+
+    /// Each of these mounts makes so many calls, and keeps `depth` under way. Returns the time that
+    /// this takes for each call of one mount, in microseconds.
+    pub(crate) fn micros(
+        &mut self,
+        mounts: Range<usize>,
+        call: &Operation,
+        count: u64,
+        depth: usize,
+    ) -> u64 {
+        let (began, mut all) = (self.net.nanos, vec![(Vec::new(), 0); mounts.len()]);
+        while all.iter().any(|(tickets, begun)| *begun < count || !tickets.is_empty()) {
+            assert!(self.net.nanos < began + 60 * SECOND, "no answer{}", self.net.summary());
+            for (mount, (tickets, begun)) in mounts.clone().zip(&mut all) {
+                while *begun < count && tickets.len() < depth {
+                    tickets.push(self.net.submit(mount, call.clone()));
+                    *begun += 1;
+                }
+            }
+            self.run(MILLI / 2);
+            for (tickets, _) in &mut all {
+                tickets.retain(|it| self.net.outcomes.remove(it).map(Result::unwrap).is_none());
+            }
+        }
+        (self.net.nanos - began) / count / 1000
     }
 
     /// The bytes of requests that replicas have sent from one site to another.

@@ -1,9 +1,10 @@
 //! Four sites with a replica each, and a fifth without one.
 //!
-//! The connections that leave a site share its uplink, equally or by weights that change. Small
-//! messages take none of it, and overtake large ones.
+//! The connections that leave a site share its uplink, equally or by weights that change. Every
+//! message takes its part of that. On each connection, small messages overtake large ones.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::mem;
 
 use bftfs_proto::config::BULK_BYTES;
 use bftfs_proto::message::{Data, Message};
@@ -18,8 +19,6 @@ const QUEUED_BYTES_MAX: u64 = 96 << 20;
 const SLICE: u64 = 2 * MILLI;
 /// For so long a connection keeps its weight.
 const WEIGHT_NANOS: u64 = 3 * SECOND;
-/// Requests above this size use the uplink. They overtake larger ones only up to `BULK_BYTES`.
-const FREE_BYTES: usize = 1024;
 
 type Link = (usize, usize);
 
@@ -27,6 +26,8 @@ pub(crate) struct Sites {
     /// Round trips in milliseconds.
     pub(crate) trips: [[u64; 5]; 5],
     pub(crate) megabits: [u64; 5],
+    /// A site whose rate also limits what it receives.
+    pub(crate) thin: Option<usize>,
     /// The site of each mount.
     pub(crate) homes: Vec<usize>,
     /// Of the packets to and from [`AWAY`]. Each loss delays its stream until it is repeated.
@@ -37,6 +38,8 @@ pub(crate) struct Sites {
     pub(crate) copied_bytes: u64,
     dice: Rng,
     queues: [BTreeMap<Link, VecDeque<(u64, Packet)>>; 5],
+    /// The bytes of the next slice that small messages have taken without waiting for it.
+    taken: [u64; 5],
     last_arrival: BTreeMap<Link, u64>,
     under_way: BTreeMap<u64, Vec<Packet>>,
     slice_at: u64,
@@ -50,12 +53,18 @@ fn link(packet: &Packet) -> Link {
     (number(packet.from), number(packet.to))
 }
 
-fn size(packet: &Packet) -> usize {
+/// The size of the request or block in a packet.
+fn contents(packet: &Packet) -> Option<usize> {
     match &packet.message {
-        Message::Request(request) | Message::Data(Data::Request(request)) => request.bytes(),
-        Message::Data(Data::Block(_, bytes)) => bytes.len(),
-        _ => 0,
+        Message::Request(request) | Message::Data(Data::Request(request)) => Some(request.bytes()),
+        Message::Data(Data::Block(_, bytes)) => Some(bytes.len()),
+        _ => None,
     }
+}
+
+/// The repetition of a large request follows that request.
+fn is_bulk(packet: &Packet) -> bool {
+    contents(packet) > Some(BULK_BYTES) || matches!(packet.message, Message::Offer(..))
 }
 
 impl Sites {
@@ -63,12 +72,14 @@ impl Sites {
         Self {
             trips: std::array::from_fn(|a| std::array::from_fn(|b| trip * u64::from(a != b))),
             megabits: [megabits; 5],
+            thin: None,
             homes: Vec::new(),
             lost_percent: 0,
             unevenness: 1,
             copied_bytes: 0,
             dice: Rng::with_seed(1),
             queues: Default::default(),
+            taken: [0; 5],
             last_arrival: BTreeMap::new(),
             under_way: BTreeMap::new(),
             slice_at: 0,
@@ -90,18 +101,32 @@ impl Sites {
         })
     }
 
+    /// The site whose rate limits a packet. All that concerns a thin site shares its link.
+    fn carrier(&self, packet: &Packet) -> usize {
+        let ends = self.ends(packet);
+        self.thin.filter(|site| ends.contains(site)).unwrap_or(ends[0])
+    }
+
+    fn slice_bytes(&self, site: usize) -> u64 {
+        self.megabits[site] * SLICE / 8000
+    }
+
     pub(crate) fn send(&mut self, now: u64, packet: Packet) {
-        let bytes = size(&packet);
         let [from, to] = self.ends(&packet);
-        // The repetition of a large request follows that request.
-        if bytes <= FREE_BYTES && !matches!(packet.message, Message::Offer(..)) || from == to {
+        if from == to {
             return self.launch(now, packet);
         }
-        self.copied_bytes += bytes as u64 * u64::from(packet.is_between_machines());
-        let queue = self.queues[from].entry(link(&packet)).or_default();
-        let is_small = |packet: &Packet| (1..=BULK_BYTES).contains(&size(packet));
-        let ahead = queue.iter().take_while(|(_, it)| is_small(it) || !is_small(&packet)).count();
-        queue.insert(ahead, (bytes as u64, packet));
+        let (site, bytes) = (self.carrier(&packet), contents(&packet));
+        self.copied_bytes += bytes.filter(|_| packet.is_between_machines()).unwrap_or(0) as u64;
+        let bytes = bytes.unwrap_or_else(|| packet.message.encode().len()) as u64;
+        let queue = self.queues[site].get(&link(&packet)).into_iter().flatten();
+        let ahead = queue.take_while(|(_, it)| is_bulk(&packet) || !is_bulk(it)).count();
+        if ahead == 0 && self.taken[site] + bytes <= self.slice_bytes(site) / 2 {
+            self.taken[site] += bytes;
+            return self.launch(now, packet);
+        }
+        let queue = self.queues[site].entry(link(&packet)).or_default();
+        queue.insert(ahead, (bytes, packet));
         while queue.iter().map(|(bytes, _)| bytes).sum::<u64>() > QUEUED_BYTES_MAX {
             queue.remove(1);
         }
@@ -121,6 +146,7 @@ impl Sites {
 
     pub(crate) fn due(&self) -> Option<u64> {
         let is_busy = self.queues.iter().any(|queues| !queues.is_empty());
+        let is_busy = is_busy || self.taken != [0; 5];
         self.under_way
             .keys()
             .next()
@@ -138,21 +164,30 @@ impl Sites {
         self.under_way.extract_if(..=now, |_, _| true).flat_map(|(_, packets)| packets).collect()
     }
 
+    /// What one connection leaves of its share goes to the others.
     fn carry(&mut self, now: u64, site: usize) {
+        let mut spare = self.slice_bytes(site) - mem::take(&mut self.taken[site]);
         let (queues, mut carried) = (&mut self.queues[site], Vec::new());
         let weight = |(from, to): Link| {
             let seed = (now / WEIGHT_NANOS) << 32 | (from << 16 | to) as u64;
             Rng::with_seed(seed).u64(1..=self.unevenness)
         };
-        let all: u64 = queues.keys().copied().map(weight).sum();
-        queues.retain(|link, queue| {
-            let mut left = self.megabits[site] * SLICE / 8000 * weight(*link) / all;
-            while let Some((bytes, packet)) = queue.pop_front_if(|(bytes, _)| *bytes <= left) {
-                left -= bytes;
-                carried.push(packet);
-            }
-            queue.front_mut().map(|(bytes, _)| *bytes -= left).is_some()
-        });
+        while spare > 0 && !queues.is_empty() {
+            let (bytes, all) =
+                (mem::take(&mut spare), queues.keys().copied().map(weight).sum::<u64>());
+            queues.retain(|link, queue| {
+                let mut left = bytes * weight(*link) / all;
+                while let Some((bytes, packet)) = queue.pop_front_if(|(bytes, _)| *bytes <= left) {
+                    left -= bytes;
+                    carried.push(packet);
+                }
+                queue
+                    .front_mut()
+                    .map(|(bytes, _)| *bytes -= left)
+                    .ok_or_else(|| spare += left)
+                    .is_ok()
+            });
+        }
         carried.into_iter().for_each(|packet| self.launch(now, packet));
     }
 }

@@ -1,0 +1,122 @@
+//! The one budget for what clients can make a replica send to the others: offers, and forwarded
+//! requests.
+//!
+//! These share a stream with the votes, which never wait here. A replica does not know how fast its
+//! uplink is, but a prepared batch shows that votes get through. So that fills the budget, and adds
+//! room for the copies of as many small requests. Time alone fills it only as fast as any link can
+//! carry. Clients take turns.
+
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use core::ops::Bound::{Excluded, Unbounded};
+
+use bftfs_state::Digest;
+
+use crate::types::ClientId;
+
+/// The bytes that may be sent at once, to all replicas together. The last message may exceed them.
+const BURST_BYTES: usize = 64 << 10;
+/// The bytes that a STATUS period adds: 330 kbit/s.
+const PERIOD_BYTES: usize = 4 << 10;
+
+/// What the other replicas are told of a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Relayed {
+    /// All of them get an offer.
+    Offer,
+    /// The primary gets a copy.
+    Copy,
+}
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(super) struct Relay {
+    /// None is empty.
+    queues: BTreeMap<ClientId, VecDeque<(Relayed, Digest)>>,
+    queued: BTreeSet<(Relayed, Digest)>,
+    /// The client that had the last turn.
+    last: ClientId,
+    spent_bytes: usize,
+    /// What the last batch has added to [`BURST_BYTES`].
+    earned_bytes: usize,
+}
+
+impl Relay {
+    /// Has a message about a client's request sent in its turn, unless one is waiting for that.
+    pub(super) fn push(&mut self, client: ClientId, what: Relayed, digest: Digest) {
+        if self.queued.insert((what, digest)) {
+            self.queues.entry(client).or_default().push_back((what, digest));
+        }
+    }
+
+    pub(super) fn is_due(&self) -> bool {
+        self.spent_bytes < BURST_BYTES + self.earned_bytes && !self.queues.is_empty()
+    }
+
+    /// What may be sent next. The caller [charges](Self::charge) its size.
+    pub(super) fn pop(&mut self) -> Option<(Relayed, Digest)> {
+        let mut clients = self.queues.range((Excluded(self.last), Unbounded)).chain(&self.queues);
+        self.last = *clients.next().filter(|_| self.is_due())?.0;
+        let queue = self.queues.get_mut(&self.last)?;
+        let next = queue.pop_front()?;
+        if queue.is_empty() {
+            self.queues.remove(&self.last);
+        }
+        self.queued.remove(&next);
+        Some(next)
+    }
+
+    pub(super) fn charge(&mut self, bytes: usize) {
+        self.spent_bytes += bytes;
+    }
+
+    /// A batch with so many bytes of small requests was prepared.
+    pub(super) fn on_prepared(&mut self, small_bytes: usize) {
+        (self.spent_bytes, self.earned_bytes) = (0, small_bytes);
+    }
+
+    pub(super) fn pass_period(&mut self) {
+        self.spent_bytes = self.spent_bytes.saturating_sub(PERIOD_BYTES);
+    }
+
+    /// Forgets what waits to be sent about other requests.
+    pub(super) fn retain(&mut self, keep: impl Fn(&Digest) -> bool) {
+        self.queued.retain(|(_, digest)| keep(digest));
+        self.queues.retain(|_, queue| {
+            queue.retain(|(_, digest)| keep(digest));
+            !queue.is_empty()
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use alloc::vec::Vec;
+
+    use super::*;
+
+    /// The first bytes of the digests that are sent, if each message takes a quarter of a burst.
+    fn drain(relay: &mut Relay) -> Vec<u8> {
+        let mut sent = Vec::new();
+        while let Some((_, digest)) = relay.pop() {
+            relay.charge(BURST_BYTES / 4);
+            sent.push(digest.0[0]);
+        }
+        sent
+    }
+
+    #[test]
+    fn clients_take_turns_within_one_budget_that_batches_and_time_fill() {
+        let relay = &mut Relay::default();
+        for number in [10, 11, 10, 12, 13, 14, 15, 16, 20, 30] {
+            relay.push(ClientId(u32::from(number / 10)), Relayed::Offer, Digest([number; 32]));
+        }
+        assert_eq!(drain(relay), [10, 20, 30, 11]);
+        relay.pass_period();
+        assert_eq!(drain(relay), [12]);
+        relay.pass_period();
+        assert_eq!(drain(relay), [], "the last message was too large for one period");
+        relay.retain(|digest| digest.0[0] != 14);
+        relay.on_prepared(0);
+        assert_eq!((drain(relay), relay.is_due()), ([13, 15, 16].into(), false));
+    }
+}
