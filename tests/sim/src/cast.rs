@@ -16,6 +16,8 @@ pub enum Company {
     Liar,
     /// Correct clients that copy large files, on sites with uplinks
     Copies,
+    /// A correct backup that is far, thin or unreached, on sites with uplinks
+    Straggler,
     /// A Byzantine replica with its clients, on sites with uplinks
     Organisation,
 }
@@ -24,6 +26,7 @@ impl Company {
     /// That of a seed. Other choices leave the sites out.
     pub(crate) fn of(seed: u64, choices: &Choices) -> Self {
         choices.company.unwrap_or_else(|| match seed % 5 {
+            2 if choices.leave_all_to_seed() && seed % 10 == 7 => Self::Straggler,
             2 if choices.leave_all_to_seed() => Self::Copies,
             3 | 4 if choices.leave_all_to_seed() => Self::Organisation,
             _ => Self::Liar,

@@ -187,6 +187,13 @@ impl Programs {
         Self { kernel, script: Some(script), schedule: Some(schedule), late_mount: Some(last) }
     }
 
+    /// Tells the checkers what the manual lets a faulty replica cause.
+    pub(crate) fn note_faults(&mut self, has_liar: bool, lacks_primary: bool) {
+        let faults = &mut self.kernel.borrow_mut().replicas;
+        faults.has_liar |= has_liar;
+        faults.lacked_primary |= lacks_primary;
+    }
+
     /// The files of the faulty clients, once they are made.
     pub(crate) fn targets(&self) -> Option<Targets> {
         self.kernel.borrow().targets

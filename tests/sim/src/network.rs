@@ -107,8 +107,8 @@ impl Network {
         self.cut.extend(replicas(count).map(|other| (other, Principal::Replica(id))));
     }
 
-    /// Restores all links.
-    pub fn heal(&mut self) {
-        self.cut.clear();
+    /// Restores all links. Returns those that were cut.
+    pub fn heal(&mut self) -> BTreeSet<(Principal, Principal)> {
+        std::mem::take(&mut self.cut)
     }
 }

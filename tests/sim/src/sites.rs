@@ -2,7 +2,7 @@
 //!
 //! As in `bftfs-net`, a link has two streams that keep their order, and small messages overtake
 //! large ones. The links that leave a site share its uplink unevenly, as congestion control has
-//! them do. Nothing is lost, and nothing limits what a site receives.
+//! them do. Except at a straggler, nothing is lost, and nothing limits what a site receives.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -23,6 +23,29 @@ const TRIP_NANOS_MAX: u64 = 24 * MILLI;
 const WEIGHT_MAX: u64 = 4;
 /// A link keeps its share for about so many slices.
 const WEIGHT_SLICES: u32 = 400;
+
+/// The rate of all uplinks beside a straggler, and that of a thin link, in Mbit/s.
+const EVEN_MEGABITS: u64 = 100;
+const THIN_MEGABITS: u64 = 5;
+
+/// What sets the site of a correct replica apart.
+#[derive(Clone, Copy, Debug)]
+enum Handicap {
+    /// Its messages take so many nanoseconds more, in both directions.
+    Far(u64),
+    /// Both directions share a thin link.
+    Thin,
+    /// No client reaches it.
+    Unreached,
+}
+
+/// A site with a handicap.
+#[derive(Clone, Copy, Debug)]
+struct Straggler {
+    site: usize,
+    since: u64,
+    handicap: Handicap,
+}
 
 /// A frame between two addresses.
 #[derive(Debug)]
@@ -83,6 +106,7 @@ pub(crate) struct Sites {
     pub(crate) trip_nanos: u64,
     /// The most by which shares differ in this run.
     weight_max: u64,
+    straggler: Option<Straggler>,
 }
 
 impl Sites {
@@ -93,7 +117,16 @@ impl Sites {
         };
         let sites = (0..SITES).map(&mut site).collect();
         let (trip_nanos, weight_max) = (rng.u64(MILLI..TRIP_NANOS_MAX), rng.u64(1..=WEIGHT_MAX));
-        Self { rng, sites, homes, trip_nanos, weight_max }
+        Self { rng, sites, homes, trip_nanos, weight_max, straggler: None }
+    }
+
+    /// Makes all sites equal, until this one gets a handicap at the time `since`.
+    pub(crate) fn single_out(&mut self, site: u32, since: u64) {
+        let far = Handicap::Far(self.rng.u64(40 * MILLI..100 * MILLI));
+        let handicap = [far, Handicap::Thin, Handicap::Unreached][self.rng.usize(..3)];
+        self.sites.iter_mut().for_each(|site| site.byte_nanos = 8000 / EVEN_MEGABITS);
+        self.weight_max = 1;
+        self.straggler = Some(Straggler { site: site as usize, since, handicap });
     }
 
     fn home(&self, of: Principal) -> usize {
@@ -104,16 +137,27 @@ impl Sites {
         site as usize
     }
 
-    /// Takes a frame. Returns it, with all its delay, unless it has to wait for [`Self::slice`].
+    /// Takes a frame. Returns it, with all its delay, unless it has to wait for [`Self::slice`],
+    /// or is lost.
     pub(crate) fn send(
         &mut self,
         now: u64,
         mut frame: SiteFrame,
         is_large: bool,
     ) -> Option<SiteFrame> {
-        let home = self.home(frame.from);
+        let (ends, mut home) = ([frame.from, frame.to], self.home(frame.from));
         if home == self.home(frame.to) {
             return Some(frame);
+        }
+        let is_hit =
+            |it: &Straggler| now >= it.since && ends.map(|end| self.home(end)).contains(&it.site);
+        match self.straggler.filter(is_hit) {
+            Some(Straggler { handicap: Handicap::Far(nanos), .. }) => frame.delay += nanos,
+            Some(Straggler { handicap: Handicap::Thin, site, .. }) => {
+                (home, self.sites[site].byte_nanos) = (site, 8000 / THIN_MEGABITS);
+            }
+            Some(_) if ends.iter().any(|end| matches!(end, Principal::Client(_))) => return None,
+            Some(_) | None => {}
         }
         frame.delay += self.trip_nanos / 2;
         let site = &mut self.sites[home];

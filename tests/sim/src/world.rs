@@ -270,7 +270,7 @@ impl<W: Workload> World<W> {
     fn calm_down(&mut self) -> Result<(), Violation> {
         self.rough = false;
         self.plan = self.plan.calm();
-        self.network.heal();
+        self.heal();
         self.plot = Plot::default();
         self.make_room();
         for id in self.machines().collect::<Vec<_>>() {
@@ -383,6 +383,7 @@ impl<W: Workload> World<W> {
             }
             Event::Crash(id) | Event::Stop(id) => return self.crash(id),
             Event::Silence(to, about) => return self.input(to, Input::Silent(about)),
+            Event::Connected(to, about) => return self.input(to, Input::Connected(about)),
             Event::PowerCut if self.plan.stops => {
                 let all: Vec<ReplicaId> = self.machines().collect();
                 all.into_iter().for_each(|id| self.after(0, Event::Crash(id)));
@@ -396,7 +397,7 @@ impl<W: Workload> World<W> {
             Event::Trouble(id) => return self.trouble(id),
             Event::Wipe(id) => return self.wipe(id),
             Event::Partition => self.partition(),
-            Event::Heal => self.network.heal(),
+            Event::Heal => self.heal(),
             Event::Scheme => self.scheme(),
             Event::Plot => return self.plot(),
             Event::Tick(id) => self.tick_liar(id),

@@ -87,7 +87,17 @@ pub(super) struct Kernel {
     pub(super) targets: Option<Targets>,
     /// Whether the revocation of all faulty clients has returned.
     pub(super) is_revoked: bool,
+    pub(super) replicas: ReplicaFaults,
     pub(super) trace: Trace<String>,
+}
+
+/// What has gone wrong with the replicas so far.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct ReplicaFaults {
+    /// One is Byzantine.
+    pub(super) has_liar: bool,
+    /// A primary is Byzantine or down, or a view has ended.
+    pub(super) lacked_primary: bool,
 }
 
 impl Mounted {
@@ -144,6 +154,7 @@ impl Kernel {
             bound: Bound::default(),
             targets: None,
             is_revoked: false,
+            replicas: ReplicaFaults::default(),
             trace: Trace::keeping(events),
             rng,
         }

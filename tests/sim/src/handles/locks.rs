@@ -178,8 +178,8 @@ impl Locks {
                 me.note(if wait.is_some() { Case::WaitCancelled } else { Case::LockRefused }, true);
                 // A wait ends a second after its signal (I39), even if the replicas are between
                 // views and still have its request. The clock of the mount may be fast.
-                if wait.is_none_or(|signal| me.now().saturating_sub(signal) < SECOND - SECOND / 20)
-                {
+                let is_late = |signal| me.now().saturating_sub(signal) >= SECOND - SECOND / 20;
+                if !(wait.is_some_and(is_late) && me.kernel().replicas.lacked_primary) {
                     self.end(me);
                 }
             }

@@ -9,6 +9,7 @@ use bftfs_fs::{FileType, Ino, ROOT, Time, Touch};
 use crate::coverage::Case;
 
 use super::process::{File, Process, Returns};
+use super::troubles::SECOND;
 
 /// The records in one read of the long file, 32 KiB. The first is the number of the read.
 const STEP_RECORDS: u32 = 4096;
@@ -17,6 +18,8 @@ const STEPS: u32 = 12;
 const FILES: usize = 4;
 /// How far a mount reads ahead at the start of a file: two pieces of 64 KiB.
 const AHEAD_BYTES_MAX: u64 = 128 << 10;
+/// By how much a faulty primary can skew the times of files (`docs/threat-model.md`).
+const REDATED_NANOS_MAX: u64 = 12 * SECOND;
 
 /// A tree that is only read with `O_NOATIME`.
 pub(super) struct Scans {
@@ -146,7 +149,10 @@ impl Scans {
         for (ino, atime) in &self.atimes {
             let found = me.stat(*ino).await?;
             // A primary that holds the time back dates a creation earlier than its mount did.
-            let is_redated = found.atime < *atime && found.atime <= found.mtime;
+            let earlier = atime.to_wall().0.saturating_sub(found.atime.to_wall().0);
+            let is_redated = me.kernel().replicas.has_liar
+                && (1..=REDATED_NANOS_MAX).contains(&earlier)
+                && found.atime <= found.mtime;
             me.require(found.atime == *atime || is_redated, || {
                 format!("I43: the atime of {ino} has changed")
             });

@@ -28,6 +28,8 @@ pub(super) enum Event {
     Crash(ReplicaId),
     /// The first replica notices that the one with the second name does not answer.
     Silence(ReplicaId, ReplicaId),
+    /// The first replica has a new connection to the one with the second name.
+    Connected(ReplicaId, ReplicaId),
     /// A replica ends that was told so before.
     Stop(ReplicaId),
     PowerCut,

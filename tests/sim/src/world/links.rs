@@ -18,7 +18,7 @@ use crate::coverage::Branch;
 use crate::invariants::Violation;
 use crate::workload::Workload;
 
-use super::World;
+use super::{Event, World};
 
 /// The pause until a link asks again who followed the known members, in nanoseconds.
 const ASK_NANOS: u64 = 100 * MILLI;
@@ -73,6 +73,32 @@ impl<W: Workload> World<W> {
             To::Replicas => self.name(*address) != self.name(from),
         };
         self.machines().map(Principal::Replica).filter(is_meant).collect()
+    }
+
+    /// Restores all links. Between replicas, those that were cut begin anew.
+    pub(super) fn heal(&mut self) {
+        let cut = self.network.heal();
+        for (from, to) in cut.iter().filter(|(from, to)| from < to || !cut.contains(&(*to, *from)))
+        {
+            if let (Principal::Replica(one), Principal::Replica(other)) = (*from, *to) {
+                self.connect(one, other);
+            }
+        }
+    }
+
+    /// Tells two machines of a new connection between them, if both run and know each other.
+    pub(super) fn connect(&mut self, one: ReplicaId, other: ReplicaId) {
+        let (ends, addresses) =
+            ([(one, other), (other, one)], [one, other].map(Principal::Replica));
+        let runs = |id: ReplicaId| self.machines().any(|it| it == id) && !self.node(id).is_down();
+        let is_linked = one != other
+            && runs(one)
+            && runs(other)
+            && self.knows(addresses[0], addresses[1])
+            && self.knows(addresses[1], addresses[0]);
+        for (to, about) in ends.into_iter().filter(|_| is_linked) {
+            self.after(self.plan.delay, Event::Connected(to, self.node(about).name()));
+        }
     }
 
     /// Whether this member sleeps, or is gone.

@@ -60,8 +60,10 @@ impl World<DiariesLoad> {
     pub(super) fn on_sites(seed: u64, choices: &Choices, company: Company) -> Self {
         let mut rng = Rng::with_seed(seed);
         let is_attacked = company == Company::Organisation;
+        let has_straggler = company == Company::Straggler;
         let (copiers, rogues) = match company {
             Company::Organisation => (rng.usize(0..=2), rng.u32(1..=CLIENTS_MAX)),
+            Company::Straggler => (0, 0),
             Company::Liar | Company::Copies => (rng.usize(1..=6).min(SITES as usize), 0),
         };
         let mut tactics: Vec<Vec<Tactic>> = (0..rogues).map(|_| Tactic::draw(&mut rng)).collect();
@@ -73,7 +75,7 @@ impl World<DiariesLoad> {
         }
         let stalls = is_long && rng.bool();
         let role = if stalls { Some(Role::Linger) } else { rng.choice(ROLES) };
-        let mut neighbours = Neighbours { copiers, faulty: Vec::new() };
+        let mut neighbours = Neighbours { copiers, has_straggler, faulty: Vec::new() };
         let clients = client_of(neighbours.administrator()).0;
         for id in clients + 1..=clients + rogues {
             neighbours.faulty.push((ClientId(id), rng.bool().then(|| signer(1, id).public())));
@@ -103,10 +105,12 @@ impl World<DiariesLoad> {
         // Those who copy are at different sites, and no correct client is at the faulty one.
         let liar = world.cast.liars.keys().next().copied();
         let mut correct: Vec<u32> = (0..SITES).filter(|id| Some(ReplicaId(*id)) != liar).collect();
+        let straggler = has_straggler.then(|| correct.remove(rng.usize(1..correct.len())));
         rng.shuffle(&mut correct);
         let homes = correct.into_iter().cycle().take(clients as usize);
         let homes = homes.chain(liar.into_iter().flat_map(|id| vec![id.0; tactics.len()]));
-        world.sites = Some(Sites::new(rng.fork(), homes.collect()));
+        let sites = world.sites.insert(Sites::new(rng.fork(), homes.collect()));
+        straggler.into_iter().for_each(|site| sites.single_out(site, schedule.attack().start));
         let faulty = neighbours.faulty.iter().zip(tactics);
         let faulty = faulty.map(|((id, _), tactics)| (*id, signer(1, id.0), tactics));
         world.organisation = liar.map(|id| Organisation::new(rng, world.cluster.id, id, faulty));

@@ -6,11 +6,10 @@ use bftfs_adversary::Role;
 use bftfs_file_client::{BehindSettings, ClientHost, FileClient};
 use bftfs_fs::FileSystem;
 use bftfs_proto::client::{Client, ClientInput};
-use bftfs_proto::config::{
-    self, BATCH_BYTES_MAX, BULK_BYTES, CHECKPOINT_INTERVAL_SEQS, Cluster, LEASE_NANOS,
-};
+use bftfs_proto::config::{self, BATCH_BYTES_MAX, CHECKPOINT_INTERVAL_SEQS, Cluster, LEASE_NANOS};
 use bftfs_proto::level::LEVEL;
-use bftfs_proto::types::ClientId;
+use bftfs_proto::replica::Replica;
+use bftfs_proto::types::{ClientId, View};
 use fastrand::Rng;
 
 use crate::cast::{Choices, Company, STALLING};
@@ -58,7 +57,7 @@ fn real_times(cluster: &mut Cluster) {
 /// The same, and its sizes.
 pub(super) fn as_product(cluster: &mut Cluster) {
     real_times(cluster);
-    (cluster.batch_bytes, cluster.bulk_bytes) = (BATCH_BYTES_MAX, BULK_BYTES);
+    (cluster.batch_bytes, cluster.bulk_bytes) = (BATCH_BYTES_MAX, config::UNOFFERED_BYTES_MAX);
 }
 
 fn short_sessions(cluster: &mut Cluster) {
@@ -193,6 +192,9 @@ impl<W: Workload> World<W> {
 
     /// Carries out what the programs do now, and sets their timer.
     pub(super) fn run_programs(&mut self) -> Result<(), Violation> {
+        if self.programs.is_some() {
+            self.note_faults();
+        }
         while let Some(programs) = &mut self.programs
             && let Some((mount, command)) = programs.poll(self.now)?
         {
@@ -204,6 +206,15 @@ impl<W: Workload> World<W> {
             self.events.insert((due, 0), Event::Wake);
         }
         Ok(())
+    }
+
+    fn note_faults(&mut self) {
+        let first = self.cluster.primary(View(0));
+        let view = |id| self.node(id).replica().map(Replica::view);
+        let has_left = self.correct().any(|id| view(id) > Some(View(0)));
+        let lacks_primary = has_left || !self.is_correct(first) || self.node(first).is_down();
+        let has_liar = !self.cast.liars.is_empty();
+        self.programs.iter_mut().for_each(|it| it.note_faults(has_liar, lacks_primary));
     }
 
     fn obey(&mut self, id: Mount, command: Command) -> Result<(), Violation> {

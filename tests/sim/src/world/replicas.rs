@@ -114,6 +114,7 @@ impl<W: Workload> World<W> {
             self.on_damaged(id);
         }
         self.start_policy(id);
+        self.machines().collect::<Vec<_>>().into_iter().for_each(|other| self.connect(id, other));
         self.judge_durable(id)?;
         self.pump(id)?;
         self.note(id, None)

@@ -67,7 +67,7 @@ impl<W: Workload> World<W> {
                 }
             }
             Some((_, until, _)) if until <= self.now => {
-                self.network.heal();
+                self.heal();
                 self.scheme.victim = None;
             }
             Some((id, _, false)) if self.node(id).replica().is_some_and(Replica::is_undecided) => {

@@ -16,7 +16,7 @@ use crate::handles::script::{Task, join};
 use crate::handles::troubles::SECOND;
 use crate::organisation::Targets;
 
-use super::{Bound, CALL_NANOS_MAX, Program, Schedule, judge, timed, try_lock};
+use super::{Bound, CALL_NANOS_MAX, Program, Schedule, judge, median, timed, try_lock};
 
 /// With nobody faulty, no small call takes longer beside copies.
 const PROMPT_NANOS_MAX: u64 = 500 * MILLI;
@@ -32,6 +32,8 @@ const PAUSE_NANOS: u64 = 600 * MILLI;
 const EARLY_PAUSE_NANOS: u64 = 4 * SECOND;
 /// A program copies so many bytes.
 const COPY_BYTES: u64 = 6 << 20;
+/// The writes before a backup becomes a straggler, and after that.
+const COMPARED_WRITES: usize = 15;
 /// The mount that makes the files of the faulty clients. Those that copy follow it.
 const CLERK: usize = 2;
 
@@ -40,6 +42,8 @@ const CLERK: usize = 2;
 pub(crate) struct Neighbours {
     /// The number of mounts that copy.
     pub(crate) copiers: usize,
+    /// Whether a backup is far, thin or unreached during the attack.
+    pub(crate) has_straggler: bool,
     /// The faulty clients, with their keys if the registry is to have them.
     pub(crate) faulty: Vec<(ClientId, Option<PublicKey>)>,
 }
@@ -140,12 +144,36 @@ async fn direct(
         let taken = timed(&clerk, "a lock", try_lock(&clerk, locked)).await;
         clerk.require(taken.is_ok(), || format!("I61: a revoked client's lock gives {taken:?}"));
     }
+    if neighbours.has_straggler {
+        write_beside_straggler(&clerk, schedule).await?;
+    }
     while copying.get() > 0 {
         clerk.until(clerk.now().max(attack.start) + 100 * MILLI, |_| false).await;
     }
     if !neighbours.faulty.is_empty() {
         clerk.kernel().bound = Bound { name: "I50", from: 0, nanos: CALL_NANOS_MAX };
     }
+    Ok(())
+}
+
+/// I67: a straggler adds at most half to the median of synced writes, however large they are.
+async fn write_beside_straggler(me: &Process<'_>, schedule: Schedule) -> Returns {
+    let file = me.create(ROOT, me.new_name()).await?;
+    let data = Bytes::from(vec![3; me.pick(&[20 << 10, 128 << 10, 128 << 10, 512 << 10])]);
+    let mut medians = Vec::new();
+    for from in [schedule.judged_from, schedule.attack().start] {
+        me.until(from, |_| false).await;
+        let mut times = Vec::new();
+        for _ in 0..COMPARED_WRITES {
+            let began = me.now();
+            timed(me, "a large write", write(me, file, data.clone(), true)).await?;
+            times.push(me.now() - began);
+        }
+        medians.push(median(times));
+    }
+    me.require(2 * medians[1] <= 3 * medians[0], || {
+        format!("I67: writes of {} bytes take {medians:?} ns without and with it", data.len())
+    });
     Ok(())
 }
 
