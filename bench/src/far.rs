@@ -27,6 +27,7 @@ mod site;
 mod sites;
 mod steps;
 mod tcp;
+mod unequal;
 
 use site::Site;
 
@@ -102,6 +103,8 @@ enum Part {
     Log,
     /// Append and sync lines while all four sites copy a large file, each over its own uplink
     Sites,
+    /// Write and sync beside a replica that is far, thin or not reached, and with that one off
+    Unequal,
     /// Build in a directory that another mount changes too, also with new files written back
     Shared,
     /// git status, an incremental build and git checkout in a large repository
@@ -143,6 +146,7 @@ impl Options {
             (Part::Bulk, self.large_bytes.0.saturating_mul(rounds)),
             (Part::Log, self.large_bytes.0.saturating_mul(2 * rounds)),
             (Part::Sites, self.large_bytes.0.saturating_mul(REPLICA_HOSTS.into())),
+            (Part::Unequal, 32 << 20),
             (Part::Retained, rounds * (32 << 20)),
             (Part::Shared, rounds * (4 << 20)),
             (Part::Git, u64::from(self.repository_files) * (16 << 10)),
@@ -177,6 +181,9 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     }
     if options.has(Part::Sites) {
         report.add("sites", sites::measure(options, &path)?);
+    }
+    if options.has(Part::Unequal) {
+        report.add("unequal", unequal::measure(options, &path)?);
     }
     if options.has(Part::Shared) {
         report.add("shared", shared::measure(options, &path)?);
