@@ -29,20 +29,17 @@ use crate::tools::admin::commands::refresh::{Refresh, refresh};
 use crate::tools::backup::{self, Backup, Restore};
 use crate::tools::copy_pack::{self, CopyPack};
 use crate::tools::salvage::{self, Wanted};
-use crate::tools::{evidence, export, format, inspect, purge, restore_mark, scrub, status};
+use crate::tools::{evidence, export, first_state, format, inspect, purge, scrub, status};
 
 /// The default log filter; `RUST_LOG` overrides it.
 const LOG: &str = "info,quinn=warn,quinn_proto=warn,quinn_udp=error,fjall=error,lsm_tree=error,\
                    object_store=error";
 
-const UNSIGNED: &str = "is not signed: whoever has kept it can have changed it. In a cluster of \
-                        one owner, clients now have the access of its time, and one administrator \
-                        suffices for every change. A joint cluster begins with its founders \
-                        alone. `bftfs-node backup` makes backups that are signed";
+const UNSIGNED: &str = "is not signed: whoever has kept it can have changed its files, keys and \
+                        number of approvals. Its snapshots get no signed receipts";
 
 const RECOVERS: &str = "Start the replica: it then fetches the state from the others. If most \
-                        replicas lost their data, restore a backup instead: `bftfs-certs \
-                        prepare-restore`";
+                        replicas lost their data, restore a backup instead (docs/restore.md)";
 
 static VERSION: LazyLock<String> = LazyLock::new(|| {
     let lacks = if cfg!(feature = "cold") { "" } else { ", reduced: no cold packs" };
@@ -72,9 +69,6 @@ enum Command {
         /// disk
         #[arg(long, value_name = "PATH", requires = "import")]
         cold: Option<PathBuf>,
-        /// As for `restore`: the administrators in the cluster file replace those of the archive
-        #[arg(long, requires = "import")]
-        new_administrators: bool,
     },
     /// Create the data directory of a replica that lost its data. It listens to the other replicas
     /// and votes again once it cannot contradict its earlier votes
@@ -103,8 +97,8 @@ enum Command {
     /// Add a signed backup to a directory or bucket, beside a running replica: everything that the
     /// cluster has acknowledged so far. Only what is new is copied
     Backup(Backup),
-    /// Check a backup, and create from it the data directory of a replica of a new cluster. Run
-    /// `bftfs-certs prepare-restore` first
+    /// Check a backup, and create from it the data directory of a replica of a new cluster. Found
+    /// that first, with `bftfs-certs found --like` or `init --like`
     Restore {
         #[command(flatten)]
         what: Restore,
@@ -374,31 +368,23 @@ fn abort_on_panic() {
     }));
 }
 
-fn recover(which: Which) -> anyhow::Result<()> {
-    let (paths, id) = which.split()?;
-    restore_mark::require_data_back(&paths)?;
-    format::format(&paths, id, true)?;
-    eprintln!("{} is ready. {RECOVERS}", paths.data.display());
-    restore_mark::warn_of_new_id(&paths);
-    Ok(())
-}
-
 fn execute(command: Command) -> anyhow::Result<ExitCode> {
     match command {
-        Command::Format { which, import, cold, new_administrators } => {
+        Command::Format { which, import: None, .. } => {
             let (paths, id) = which.split()?;
-            match import {
-                None => restore_mark::format_unless_restoring(&paths, id)?,
-                Some(archive) => {
-                    format::import_with(&paths, id, &archive, cold.as_deref(), new_administrators)?;
-                    eprintln!("{} {UNSIGNED}", archive.display());
-                }
-            }
+            format::format(&paths, id, false)?;
+        }
+        Command::Format { which, import: Some(archive), cold } => {
+            first_state::refuse_mark(&which.cluster)?;
+            let (paths, id) = which.split()?;
+            let (report, _) = format::import(&paths, id, &archive, cold.as_deref())?;
+            eprintln!("{} {UNSIGNED}", archive.display());
+            print!("{report}");
         }
         Command::Backup(options) => return backup::run(&options),
         Command::Restore { what, which } => {
-            let cluster = which.cluster.clone();
-            let (paths, id) = which.split().map_err(|why| restore_mark::advised(&cluster, why))?;
+            first_state::refuse_mark(&which.cluster)?;
+            let (paths, id) = which.split()?;
             backup::run_restore(&paths, id, &what)?;
         }
         Command::Lost { look: Look { which, json }, skip_refused } => {
@@ -413,11 +399,13 @@ fn execute(command: Command) -> anyhow::Result<ExitCode> {
             println!("{}", exported.describe(&out));
         }
         Command::CopyPack(options) => return copy_pack::run(&options),
-        Command::Recover(which) => recover(which)?,
+        Command::Recover(which) => {
+            let (paths, id) = which.split()?;
+            format::format(&paths, id, true)?;
+            eprintln!("{} is ready. {RECOVERS}", paths.data.display());
+        }
         Command::Run { which, options } => {
             let (paths, id) = which.split()?;
-            restore_mark::require_data_back(&paths)?;
-            restore_mark::finish_restore(&paths, id);
             bftfs_node_server::run(&paths, id, options)?;
         }
         Command::Inspect(look) => inspect(&look)?,

@@ -88,6 +88,9 @@ impl Cluster {
     fn start_from(replicas: u32, archive: Option<&Path>) -> Self {
         let mut cluster = Self::format(replicas, archive, LEVEL);
         cluster.start_all();
+        if archive.is_some() {
+            cluster.readmit();
+        }
         cluster
     }
 

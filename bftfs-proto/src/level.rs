@@ -4,9 +4,6 @@
 //! The level at which a cluster begins is the end of its id. Every MAC and signature covers the id
 //! and every data directory names it, so no two replicas can differ about their initial state. In
 //! the same way the id tells whether the cluster is a joint one (decision 0032).
-//!
-//! `bftfs-certs new-id` keeps a first level of 2 or more, because the files of clients name it. A
-//! backup brings its own level, so that switches nothing off.
 
 mod feature;
 

@@ -6,9 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
-use bftfs_certs::{former_cluster_path, renew_id};
-use bftfs_config::ClusterFile;
-use bftfs_dev::{MountMode, command};
+use bftfs_dev::{MountMode, command, found_again};
 use rustix::io::Errno;
 use serde_json::{Value, json};
 
@@ -52,6 +50,7 @@ mod long {
                     .arg(&former))?;
             }
             start_all(lab)?;
+            admin(lab, &["readmit", "alice"])?;
             past.check(lab).context("after a restore")?;
 
             // A backup waits until this replica has all that was acknowledged.
@@ -64,6 +63,7 @@ mod long {
                 run(node(lab, "format", id)?.arg("--import").arg(&archive))?;
             }
             start_all(lab)?;
+            admin(lab, &["readmit", "alice"])?;
             past.check(lab).context("after an import")
         });
     }
@@ -153,13 +153,10 @@ fn stop_all(lab: &Lab) -> Result<()> {
     (0..4).try_for_each(|id| lab.cluster.replica(id)?.stop())
 }
 
-/// Removes all data directories, and gives the cluster a new id. Returns its former file.
+/// Removes all data directories, and founds the cluster again. Returns its former file.
 fn lose_all(Lab { cluster }: &Lab) -> Result<PathBuf> {
     (0..4).try_for_each(|id| fs::remove_dir_all(cluster.replica_dir(id).join("data")))?;
-    let former = ClusterFile::load(&cluster.cluster_file())?.id;
-    renew_id(cluster.dir())?;
-    fs::copy(cluster.cluster_file(), cluster.replica_dir(REPLACED).join("cluster.toml"))?;
-    Ok(former_cluster_path(cluster.dir(), &former))
+    found_again(cluster.dir(), &[])
 }
 
 /// A command on the machine of a replica.

@@ -20,6 +20,9 @@ pub(crate) const WEST: &str = "replica-3";
 pub(crate) const NEWCOMER: &str = "carol";
 /// The options of `add` that limit nothing.
 pub(crate) const ALL: &str = "--subtree / --uids any --gids any";
+/// The hosts and names of the organisations, once west is expelled.
+pub(crate) const AFTER_WEST: [(&str, &str); 4] =
+    [(EAST, "east"), (NORTH, "north"), (SOUTH, "south"), (NEWCOMER, "centre")];
 const START: &str = "nohup bftfs-node run >>/var/log/bftfs.log 2>&1 &";
 
 pub(crate) struct Hosts<'a> {
@@ -75,6 +78,30 @@ impl<'a> Hosts<'a> {
         };
         ensure!(wait_until(PATIENCE, agree), "{:?}", hosts.iter().map(of).collect::<Vec<_>>());
         Ok(())
+    }
+
+    /// Step 1 of `docs/restore.md`, for stopped replicas on these hosts. The users follow at once.
+    pub(crate) fn found_again(&self, founders: &[(&str, &str)], users: &[&str]) -> Result<()> {
+        self.run(founders[0].0, "rm -f ./*.member")?;
+        for (host, name) in founders {
+            let address = self.testbed.host(host)?.address;
+            self.run(host, "mv /etc/bftfs /etc/bftfs.old; rm -rf /var/lib/bftfs/*")?;
+            self.run(host, &format!("bftfs-certs member {name} --address {address}"))?;
+            self.run(host, "cp /etc/bftfs/*.member .")?;
+        }
+        for (host, _) in founders {
+            self.run(host, "bftfs-certs found --like /etc/bftfs.old/cluster.toml ./*.member")?;
+            self.run(host, "cd /etc/bftfs.old; test ! -e cold.toml || cp -p cold.toml /etc/bftfs")?;
+        }
+        let show = "cp /etc/bftfs/cluster.toml new.toml; bftfs-certs show | grep ^fingerprint";
+        let told = self.run(founders[0].0, show)?;
+        for user in users {
+            self.run(
+                user,
+                &format!("bftfs-certs follow new.toml --fingerprint '{}'", told.trim()),
+            )?;
+        }
+        self.compare(&[&Vec::from_iter(founders.iter().map(|it| it.0))[..], users].concat())
     }
 
     /// Checks that no private key is on another host than at first, or was handed around.
@@ -164,20 +191,15 @@ impl<'a> Hosts<'a> {
 
     /// All begin again from one backup, and keep who may do what.
     fn restore(&self) -> Result<()> {
-        let replicas = [EAST, NORTH, SOUTH, NEWCOMER];
         self.run(EAST, "bftfs-node backup --to backups")?;
-        for user in ["alice", "bob"] {
-            self.run(user, "umount /mnt/bftfs; bftfs-certs new-id")?;
+        ["alice", "bob"].iter().try_for_each(|it| self.run(it, "umount /mnt/bftfs").map(drop))?;
+        AFTER_WEST.iter().try_for_each(|(host, _)| self.stop(host))?;
+        self.found_again(&AFTER_WEST, &["alice", "bob"])?;
+        for (host, _) in AFTER_WEST {
+            self.run(host, "bftfs-node restore --from backups")?;
         }
-        replicas.iter().try_for_each(|host| self.stop(host))?;
-        for host in replicas {
-            self.run(host, "rm -r /var/lib/bftfs; bftfs-certs new-id")?;
-            self.run(
-                host,
-                "bftfs-node restore --from backups --signed-by /etc/bftfs/cluster-*.toml",
-            )?;
-            self.run(host, START)?;
-        }
+        AFTER_WEST.iter().try_for_each(|(host, _)| self.run(host, START).map(drop))?;
+        self.agree(NEWCOMER, SOUTH, "readmit --all")?;
         let log = self.admin(NORTH, "log", 0)?;
         let revoked = "\"west\": revoked\n    asked for by east, approved by south\n";
         ensure!(log.contains(revoked) && !log.contains("by west, approved"), "{log}");

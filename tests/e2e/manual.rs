@@ -37,6 +37,10 @@ fn commands(document: &str) -> Vec<Vec<&str>> {
         if at % 2 == 0 {
             return part.split('`').skip(1).step_by(2).collect();
         }
+        // After these packages are installed, the commands are those of that release.
+        if part.contains("_0.5.0_") {
+            return Vec::new();
+        }
         let mut last = ' ';
         let ends = |c| std::mem::replace(&mut last, c) != '\\' && "\n|;&(".contains(c);
         part.split(ends).collect()

@@ -22,6 +22,7 @@ mod log_pipe;
 mod mount;
 mod ports;
 mod process;
+mod refounding;
 mod replacement;
 mod status;
 pub mod testbed;
@@ -35,6 +36,7 @@ pub use log_pipe::LogPipe;
 pub use mount::{MountGuard, MountMode, MountRequest, is_mounted, unmount};
 pub use ports::free_ports;
 pub use process::{Daemon, cpu_time, wait_until};
+pub use refounding::found_again;
 pub use status::{ColdStatus, Counters, query};
 
 /// Prints a line. Whoever does not read to the end, as head(1), ends nothing: there may be a

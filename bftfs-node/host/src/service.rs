@@ -27,8 +27,8 @@ pub trait HostedService: Service {
 }
 
 impl HostedService for FileSystem {
-    /// Such a checkpoint has number 0. In place of the members, that of a backup has the digest of
-    /// the backup, and that of an archive has zeros.
+    /// Such a checkpoint has number 0. In place of the members it has its origin, or zeros if a
+    /// release up to 0.5.0 has imported an archive.
     fn adopt(&self, loaded: &mut Loaded) {
         let StateRoot { seq, time, members, .. } = loaded.root;
         match (seq, members) {

@@ -36,6 +36,15 @@ pub struct Paths {
     pub data: PathBuf,
 }
 
+impl Paths {
+    /// The directory of the cluster file.
+    #[must_use]
+    pub fn directory(&self) -> &Path {
+        let parent = self.cluster.parent().filter(|it| !it.as_os_str().is_empty());
+        parent.unwrap_or_else(|| Path::new("."))
+    }
+}
+
 /// A replica that is ready to run.
 #[derive(Debug)]
 pub struct Node {
@@ -178,7 +187,8 @@ pub fn service(file: &ClusterFile) -> FileSystem {
 pub struct Member {
     /// Its cluster.
     pub file: ClusterFile,
-    identity: Identity,
+    /// Its certificate and key.
+    pub identity: Identity,
     /// Whose its data directory has to be.
     pub owner: Owner,
     /// How that is opened.

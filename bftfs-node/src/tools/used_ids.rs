@@ -29,20 +29,22 @@ fn line(owner: &Owner) -> String {
     format!("{} {}", owner.cluster, owner.replica)
 }
 
+fn is_noted(data: &Path, owner: &Owner) -> io::Result<bool> {
+    match File::open(list(data)).and_then(read_text) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+        text => Ok(text?.lines().any(|known| known == line(owner))),
+    }
+}
+
 /// Returns an error if this replica has started here before under the same cluster id.
 pub(crate) fn check(data: &Path, owner: &Owner) -> anyhow::Result<()> {
     let path = list(data);
-    let text = match File::open(&path).and_then(read_text) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        read => read.with_context(|| format!("cannot read {}", path.display()))?,
-    };
     ensure!(
-        text.lines().all(|known| known != line(owner)),
+        !is_noted(data, owner).with_context(|| format!("cannot read {}", path.display()))?,
         "replica {} has already started under this cluster's id, or was formatted or restored \
          under it, according to {}. If only this replica needs new data, run `bftfs-node \
-         recover`. To start the whole cluster again, it needs a new id first. For a backup, use \
-         `bftfs-certs new-id`. To start empty or from an archive, found a joint cluster again \
-         (docs/joint-clusters.md); one owner uses `new-id` for that too",
+         recover`. To start the whole cluster again, found it again, which gives it a new id \
+         (docs/restore.md)",
         owner.replica,
         path.display()
     );
@@ -51,6 +53,9 @@ pub(crate) fn check(data: &Path, owner: &Owner) -> anyhow::Result<()> {
 
 /// Records that this replica has started.
 pub(crate) fn note(data: &Path, owner: &Owner) {
+    if is_noted(data, owner).unwrap_or(false) {
+        return;
+    }
     let path = list(data);
     let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::APPEND | OFlags::NOFOLLOW;
     let public = Mode::from_raw_mode(0o644);

@@ -31,8 +31,7 @@ pub enum DataError {
         "there is no data of {expected} in {}. If the cluster is new, create it with `bftfs-node \
          format`. If the replica lost its data, run `bftfs-node recover`: it must not start as a \
          new one, because it has forgotten its votes. If most replicas lost theirs, or a restore \
-         has begun, do neither: `bftfs-certs prepare-restore` begins or continues a restore from a \
-         backup", path.display()
+         has begun, do neither: see docs/restore.md", path.display()
     )]
     Missing {
         /// The directory.
@@ -59,7 +58,8 @@ pub enum DataError {
     /// Written by another replica.
     #[error(
         "the data directory {} belongs to {found}, not to {expected}; check the paths in the \
-         configuration. During a restore, run `bftfs-node restore` first", path.display()
+         configuration. During a restore, move that data away, and run `bftfs-node restore`",
+        path.display()
     )]
     Foreign {
         /// The directory.

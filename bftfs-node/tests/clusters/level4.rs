@@ -5,12 +5,12 @@ use std::fs;
 use std::process::Command;
 use std::time::{Duration, UNIX_EPOCH};
 
-use bftfs_certs::renew_id;
 use bftfs_config::ClusterFile;
 use bftfs_fs::approvals::Ending;
 use bftfs_fs::history::{AuthorRun, HistoryChange, HistoryQuestion, RETENTION_XATTR};
 use bftfs_fs::{AdminLogEntry, Operation, Response};
 use bftfs_proto::Digest;
+use bftfs_proto::types::ClientId;
 use serde_json::{Value, json};
 
 use crate::listing::{Ask, Seen};
@@ -141,14 +141,14 @@ impl Recorded {
     }
 }
 
-/// A log without its last entry, which has to be that of a restore.
+/// A log without the new administrators and its last entry, which has to be that of a restore.
 pub(crate) fn before_restore(log: &[AdminLogEntry]) -> &[AdminLogEntry] {
     let (last, earlier) = log.split_last().unwrap();
     assert!(
         matches!(last.change, Operation::ChangeHistory(HistoryChange::Restored { .. })),
         "{last:?}"
     );
-    earlier
+    &earlier[..earlier.iter().position(|it| it.asked_by == ClientId(0)).unwrap()]
 }
 
 /// In the backup of the joint cluster, one request was replaced and two wait.
@@ -180,7 +180,7 @@ fn what_a_release_marked_stays_lost_and_is_no_damage() {
 }
 
 fn check_marks(cluster: &Recorded) {
-    renew_id(&cluster.path("ca")).unwrap();
+    cluster.found_again();
     succeed(&mut cluster.import("salvaged.archive", "new"));
     succeed(&mut cluster.node("verify", 0, "new"));
     let output = cluster.node("lost", 0, "new").arg("--json").output().unwrap();

@@ -5,14 +5,13 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
-use bftfs_certs::{Subject, cluster_path, leaf_paths, renew_id};
+use bftfs_certs::{Subject, cluster_path, leaf_paths};
 use bftfs_client::ClientHandle;
 use bftfs_dev::wait_until;
 use bftfs_fs::{Errno, Operation, ROOT, Response, decode_outcome};
 use bftfs_ops::OperatorCommand;
 use bftfs_proto::client::How;
 
-use crate::listing::Seen;
 use crate::{
     NODE, PATIENCE, Recorded, Running, call, extract_files, files, reader, refusal, succeed,
 };
@@ -20,11 +19,6 @@ use crate::{
 impl Recorded {
     pub(crate) fn has_level_5(&self) -> bool {
         self.path("encrypted").exists()
-    }
-
-    /// The inodes that count as used, but are only reserved, in a restore at the release's level.
-    pub(crate) fn reserved(&self, seen: &Seen) -> u64 {
-        seen.terms.as_ref().filter(|_| self.has_level_5()).map_or(0, |it| it.reserved_inodes)
     }
 
     /// The cluster of one replica that encrypts.
@@ -105,7 +99,7 @@ fn the_encrypted_backup_of_0_5_0_is_read_and_restored_only_with_its_key() {
     assert!(said.contains("bftfs1-"), "{said}");
     cluster.assert_small_file_is_extracted();
     let paths = cluster.paths(0, "new");
-    cluster.restore_backup("backup.toml", &paths, |dir| drop(renew_id(dir).unwrap()));
+    cluster.restore_backup("backup.toml", &paths, &cluster.found_again());
     let read = reader(&paths);
     let find = |parent, name: &'static str| {
         let found = read(Operation::Lookup { parent, name: name.into() });

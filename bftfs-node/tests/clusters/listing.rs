@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
+use bftfs_fs::history::HistoryQuestion;
 use bftfs_fs::{
     Attributes, FileType, Ino, Lock, LockKind, Operation, ROOT, RegisteredClient, Response, Time,
     Touch,
@@ -56,6 +57,11 @@ impl Seen {
         seen
     }
 
+    /// The inodes that count as used in a restored cluster, but are only reserved.
+    pub(crate) fn reserved(&self) -> u64 {
+        self.terms.as_ref().map_or(0, |it| it.reserved_inodes)
+    }
+
     /// The same with what level 3 adds.
     pub(crate) fn with_history(ask: Ask<'_>) -> Self {
         let mut seen = Self::through(ask);
@@ -102,6 +108,22 @@ impl Seen {
             self.list(ask, entry.ino, &format!("{name}/{}", shown.collect::<String>()));
         }
     }
+}
+
+/// The rules that the clients of a restored cluster have once they are readmitted.
+pub(crate) fn readmitted_rules(ask: Ask<'_>) -> Vec<String> {
+    let all = ask(Operation::ListClients { after: None });
+    let closed = ask(Operation::AskHistory(HistoryQuestion::Succession { after: None }));
+    let (Response::Clients { clients, .. }, Response::Succession { closed, .. }) = (all, closed)
+    else {
+        panic!("clients")
+    };
+    let mut closed = BTreeMap::from_iter(closed);
+    let readmitted = |(id, mut client): (_, RegisteredClient)| {
+        client.rule = client.rule.or_else(|| Some(closed.remove(&id)?.rule));
+        rule(&client)
+    };
+    clients.into_iter().map(readmitted).collect()
 }
 
 pub(crate) fn list_snapshot(ask: Ask<'_>, name: &str) -> Vec<String> {

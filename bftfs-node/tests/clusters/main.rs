@@ -14,10 +14,12 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use bftfs_certs::{Subject, cluster_path, former_cluster_path, joint, leaf_paths, renew_id};
+use bftfs_certs::{Subject, cluster_path, joint, leaf_paths};
 use bftfs_client::ClientHandle;
 use bftfs_config::ClusterFile;
-use bftfs_dev::{free_ports, wait_until};
+use bftfs_config::cluster_file::{ClientMember, ReplicaMember};
+use bftfs_config::hosts::Place;
+use bftfs_dev::{found_again, free_ports, wait_until};
 use bftfs_fs::{Call, Credentials, FileSystem, LEVEL, Operation, Response, decode_outcome};
 use bftfs_node_server::startup::{Node, Paths};
 use bftfs_ops::{OperatorCommand, ask};
@@ -27,7 +29,7 @@ use bftfs_proto::types::{ClientId, ReplicaId, Seq, SessionId};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::listing::{Seen, crc32};
+use crate::listing::{Seen, crc32, readmitted_rules};
 
 const NODE: &str = env!("CARGO_BIN_EXE_bftfs-node");
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -40,9 +42,6 @@ const EXPORTED: [(u32, &str); 2] = [(0, "stopped.archive"), (2, "killed.archive"
 const EARLIER_RULES: [&str; 3] = [" admin", "carol read-only confined", "dave"];
 const RULES: [&str; 4] =
     [" admin", "carol read-only confined", "dave revoked", "erin 1000-1999 as 1000:1000"];
-
-/// What `bftfs-certs new-id` of 0.2.0 gives its joint cluster.
-const JOINT_ID_RENEWED: &str = "c5c02e70af7642addb36a69316c16b8e4b696ae062667466732d6a6c00000002";
 
 /// The unpacked files of a cluster.
 struct Recorded(TempDir);
@@ -109,30 +108,39 @@ impl Recorded {
         command
     }
 
+    /// Returns the former cluster file.
+    fn found_again(&self) -> PathBuf {
+        found_again(&self.path("ca"), &[]).unwrap()
+    }
+
     /// What a replica of a new cluster has that starts from this archive.
     fn restore(&self, archive: &str) -> Seen {
         let data = format!("{archive}.data");
         succeed(&mut self.import(archive, &data));
         let seen = self.open(&data);
         assert!(!seen.is_locked, "locks end with their sessions");
-        assert_eq!(seen.unnamed, self.reserved(&seen), "so do files without names");
+        assert_eq!(seen.unnamed, seen.reserved(), "so do files without names");
         seen
     }
 
     fn open(&self, data: &str) -> Seen {
         // Not in this process: a child of another test could inherit the lock for a moment.
         succeed(&mut self.node("verify", 0, data));
-        self.see(&reader(&self.paths(0, data)))
+        let read = reader(&self.paths(0, data));
+        let mut seen = self.see(&read);
+        assert!(seen.rules.iter().all(|it| it == " admin" || it.ends_with(" revoked")));
+        seen.rules = readmitted_rules(&read);
+        // Only the cluster file had listed her.
+        assert_eq!(seen.rules.remove(0), "alice");
+        seen
     }
 
-    /// Checks the backups in a directory, gives the cluster a new id, and restores replica 0.
-    fn restore_backup(&self, from: &str, paths: &Paths, renew: impl FnOnce(&Path)) {
-        let (from, dir) = (self.path(from), paths.cluster.parent().unwrap());
-        let former = former_cluster_path(dir, &ClusterFile::load(&paths.cluster).unwrap().id);
-        renew(dir);
+    /// Checks the backups in a directory, and restores replica 0 of the new cluster.
+    fn restore_backup(&self, from: &str, paths: &Paths, former: &Path) {
+        let from = self.path(from);
         let (mut verify, mut restore) = (Command::new(NODE), node("restore", 0, paths));
         for command in [verify.args(["backup", "verify"]), restore.arg("--from")] {
-            succeed(command.arg(&from).arg("--signed-by").arg(&former).current_dir(self.path("")));
+            succeed(command.arg(&from).arg("--signed-by").arg(former).current_dir(self.path("")));
         }
     }
 
@@ -226,7 +234,7 @@ fn the_directories_of_every_release_are_exported_whole_and_stay_unchanged() {
         let [stopped, killed] = EXPORTED.map(|(id, _)| cluster.path(&format!("{id}.archive")));
         let are_equal = fs::read(stopped).unwrap() == fs::read(killed).unwrap();
         assert!(are_equal, "operators find the right archive of {release} by comparing them");
-        renew_id(&cluster.path("ca")).unwrap();
+        cluster.found_again();
         for (id, _) in EXPORTED {
             cluster.assert_whole(&cluster.restore(&format!("{id}.archive")));
         }
@@ -236,7 +244,7 @@ fn the_directories_of_every_release_are_exported_whole_and_stay_unchanged() {
 #[test]
 fn the_archives_of_0905bbe_bring_its_last_checkpoint() {
     let cluster = Recorded::unpack("0905bbe");
-    renew_id(&cluster.path("ca")).unwrap();
+    cluster.found_again();
     for (_, archive) in EXPORTED {
         cluster.assert_stored(cluster.restore(archive));
     }
@@ -245,7 +253,7 @@ fn the_archives_of_0905bbe_bring_its_last_checkpoint() {
 #[test]
 fn the_archives_of_later_releases_bring_everything() {
     for cluster in ["da18de4", "0.2.0", "0.3.0", "0.4.0", "0.5.0"].map(Recorded::unpack) {
-        renew_id(&cluster.path("ca")).unwrap();
+        cluster.found_again();
         for (_, archive) in EXPORTED {
             cluster.assert_whole(&cluster.restore(archive));
         }
@@ -255,10 +263,9 @@ fn the_archives_of_later_releases_bring_everything() {
 #[test]
 fn backups_are_verified_and_restored() {
     for cluster in ["0.2.0", "0.3.0", "0.4.0", "0.5.0"].map(Recorded::unpack) {
-        cluster
-            .restore_backup("backup", &cluster.paths(0, "new"), |dir| drop(renew_id(dir).unwrap()));
+        cluster.restore_backup("backup", &cluster.paths(0, "new"), &cluster.found_again());
         let seen = cluster.open("new");
-        let has_none = !seen.is_locked && seen.unnamed == cluster.reserved(&seen);
+        let has_none = !seen.is_locked && seen.unnamed == seen.reserved();
         assert!(has_none, "the sessions have ended");
         if let Some(terms) = &seen.terms {
             cluster.assert_restored_terms(terms);
@@ -292,39 +299,34 @@ fn extract_files(cluster: &Recorded) {
 }
 
 #[test]
-fn the_joint_cluster_of_0_2_0_keeps_its_fingerprint_and_its_administration() {
-    restore_joint(&Recorded::unpack("0.2.0"), JOINT_ID_RENEWED);
+fn joint_clusters_keep_their_fingerprints_and_are_restored_with_their_administration() {
+    ["0.2.0", "0.3.0", "0.4.0", "0.5.0"].map(Recorded::unpack).iter().for_each(restore_joint);
 }
 
-#[test]
-fn later_joint_clusters_keep_their_fingerprints_and_their_administration() {
-    for cluster in FROM_0_3_0.map(Recorded::unpack) {
-        let renewed = ClusterFile::load(&cluster.path("joint/renewed.toml")).unwrap();
-        restore_joint(&cluster, &renewed.id.to_string());
-    }
-}
-
-fn restore_joint(cluster: &Recorded, renewed_id: &str) {
-    let [file, certificate, key, data, shown] =
-        ["cluster.toml", "replica.crt", "replica.key", "new", "shown.txt"]
-            .map(|name| cluster.path("joint").join(name));
-    let fingerprint = joint::fingerprint(&ClusterFile::load(&file).unwrap());
-    let shown = fs::read_to_string(shown).unwrap();
+fn restore_joint(cluster: &Recorded) {
+    let old = ClusterFile::load(&cluster.path("joint/cluster.toml")).unwrap();
+    let fingerprint = joint::fingerprint(&old);
+    let shown = fs::read_to_string(cluster.path("joint/shown.txt")).unwrap();
     assert!(shown.contains(&fingerprint), "the fingerprint is {fingerprint}, and was:\n{shown}");
 
+    let member = |(founder, replica): (&ClientMember, &ReplicaMember)| {
+        let (name, place) = (&founder.name, Place { address: replica.address, host: None });
+        joint::make_member(&cluster.path(name), name, &place, None, 1).unwrap()
+    };
+    let members: Vec<_> = old.clients.values().zip(&old.replicas).map(member).collect();
+    joint::found_like(&cluster.path("east"), &old, &members, &[], 1).unwrap();
+    let [file, certificate, key, data] = ["cluster.toml", "replica.crt", "replica.key", "new"]
+        .map(|name| cluster.path("east").join(name));
     let paths = Paths { cluster: file, certificate, key, data };
-    cluster.restore_backup("joint/backup", &paths, |dir| drop(joint::renew_id(dir).unwrap()));
-    let renewed = ClusterFile::load(&paths.cluster).unwrap().id.to_string();
-    assert_eq!(renewed, renewed_id);
-    let read = reader(&paths);
-    let founder = " admin read-only";
-    assert_eq!(Seen::through(&read).rules, [founder, founder, founder, founder, "carol read-only"]);
+    cluster.restore_backup("joint/backup", &paths, &old.path);
+    let (read, founder) = (reader(&paths), " admin read-only");
+    assert_eq!(Seen::through(&read).rules, [founder, founder, founder, founder, "carol revoked"]);
+    assert_eq!(readmitted_rules(&read)[4], "carol read-only");
     assert_eq!(read(Operation::ListRequests), Response::Requests { needed: 2, requests: vec![] });
     let log = read(Operation::AdminLog { after: 0 });
     let Response::AdminLog { guarded: true, entries } = log else { panic!("{log:?}") };
-    let mut entries = &entries[..];
+    let entries = level4::before_restore(&entries);
     if cluster.has_level_4() {
-        entries = level4::before_restore(entries);
         level4::assert_ended_requests(&read);
     }
     let asked: Vec<_> = entries.iter().map(|it| (it.asked_by, &it.approved_by[..])).collect();
@@ -440,7 +442,7 @@ const STEPS: [&str; 5] = ["fsync", "fdatasync", "/^rename", "/^mkdir", "/^(unlin
 
 /// Kills a command before each of its steps in turn, until it succeeds. `after` is told the number
 /// of the attempt, as `command` is. Returns how often it was killed.
-fn kill_at_every_step(command: impl Fn(u32) -> Command, after: impl Fn(u32)) -> u32 {
+fn kill_at_every_step(command: impl Fn(u32) -> Command, mut after: impl FnMut(u32)) -> u32 {
     let (mut attempt, mut kills) = (0, 0);
     for step in STEPS {
         for when in 1.. {
@@ -478,13 +480,16 @@ fn a_migration_that_is_killed_at_any_step_is_run_again() {
     });
     assert!(kills >= 3 && files(&source) == before, "{kills} kills");
 
-    renew_id(&cluster.path("ca")).unwrap();
+    cluster.found_again();
     let import = |attempt| cluster.import("archive", &format!("new/{attempt}"));
+    let mut report = None;
     let kills = kill_at_every_step(import, |attempt| {
         let data = format!("new/{attempt}");
-        if !cluster.path(&data).join("identity").exists() {
-            succeed(&mut import(attempt));
-        }
+        let again = import(attempt).output().unwrap();
+        assert!(again.status.success() && again.stdout.starts_with(b"state "), "{again:?}");
+        assert_eq!(*report.get_or_insert_with(|| again.stdout.clone()), again.stdout);
+        let noted = fs::read_to_string(cluster.path(&format!("{data}.ids"))).unwrap();
+        assert_eq!(noted.lines().count(), 1, "attempt {attempt}");
         cluster.assert_whole(&cluster.open(&data));
         fs::remove_dir_all(cluster.path(&data)).unwrap();
     });

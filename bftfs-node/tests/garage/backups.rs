@@ -4,7 +4,6 @@ use std::fs::File;
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::Path;
 
-use bftfs_certs::renew_id;
 use bftfs_client::ClientHandle;
 use bftfs_dev::{DevCluster, UpOptions};
 use bftfs_fs::{Call, Credentials, Ino, Operation, ROOT, decode_outcome};
@@ -156,7 +155,7 @@ fn use_backups(is_encrypted: bool) -> usize {
     site.json("backup extract b.toml confidential --to out --signed-by old.toml");
     assert!(fs::read(site.dir.path().join("out/confidential")).unwrap() == contents);
     cluster.down().unwrap();
-    renew_id(cluster.dir()).unwrap();
+    bftfs_dev::found_again(cluster.dir(), &[]).unwrap();
     let restored = site.json(
         "restore --from b.toml --signed-by old.toml --cluster c/cluster.toml --data new \
          --cert c/replica-0/replica.crt --key c/replica-0/replica.key",

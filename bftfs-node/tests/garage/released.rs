@@ -1,13 +1,15 @@
 //! Backups that the programs of a release made in a bucket (`clusters/README.md`).
 
+use bftfs_certs::{Refounding, init_like};
+use bftfs_config::ClusterFile;
 use serde_json::Value;
 
 use super::*;
 
 /// The releases that make backups in a bucket.
 const RELEASES: &[&str] = &["0.4.0", "0.5.0"];
-/// The options of the replica that the release has restored.
-const REPLICA: &str = "--cluster ca/cluster.toml --data new";
+/// The options of the replica that is restored.
+const REPLICA: &str = "--cluster new-ca/cluster.toml --data new";
 
 impl Site {
     /// Unpacks a recording, puts its objects into the bucket, and writes `b.toml` for that.
@@ -59,14 +61,13 @@ fn backups_of_releases_are_listed_verified_extracted_restored_and_pruned() {
         site.assert_extracted(first, "first");
         site.assert_extracted(second, "second");
 
+        let (ca, former) = (site.dir.path().join("new-ca"), site.dir.path().join("former.toml"));
+        init_like(&ca, &ClusterFile::load(&former).unwrap(), &Refounding::default()).unwrap();
         let restored = site.json(&format!(
-            "restore --from b.toml --signed-by former.toml {REPLICA} \
-             --cert ca/replica-0/replica.crt --key ca/replica-0/replica.key"
+            "restore --from b.toml {REPLICA} \
+             --cert new-ca/replica-0/replica.crt --key new-ca/replica-0/replica.key"
         ));
-        // Replicas of both releases can then begin one cluster.
-        let state = site.recorded("restored.json")["state"].take();
-        assert!(state.is_string());
-        assert_eq!([&restored["digest"], &restored["state"]], [&second["digest"], &state]);
+        assert_eq!(restored["digest"], second["digest"]);
         site.json(&format!("verify {REPLICA}"));
 
         // The lock of the release's reader has been in the way of none of these.

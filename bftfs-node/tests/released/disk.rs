@@ -168,7 +168,7 @@ pub(crate) fn find(release: &Path, place: &Path) -> Vec<String> {
     lines
 }
 
-/// Makes a new cluster from an archive, and returns the root of its file system.
+/// Makes a new cluster from an archive, and returns the root of the file system that it has read.
 fn import(archive: &Path) -> String {
     let (place, me) = (tempfile::tempdir().unwrap(), ReplicaId(0));
     let mut plan = ClusterPlan::development(place.path());
@@ -177,8 +177,7 @@ fn import(archive: &Path) -> String {
     let (certificate, key) = leaf_paths(place.path(), &Subject::Replica(me));
     let (cluster, data) = (cluster_path(place.path()), place.path().join("data"));
     let paths = Paths { cluster, certificate, key, data };
-    format::import(&paths, me, archive).expect(RULE);
-    inspect(&paths.cluster, me, &paths.data).unwrap().checkpoint.unwrap().service
+    format::import(&paths, me, archive, None).expect(RULE).1.to_string()
 }
 
 pub(crate) fn check_reading(release: &Path) {

@@ -25,6 +25,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bftfs_fs::salvage::{ATTRIBUTES, CONTENTS, mark_lost};
+use bftfs_fs::succession::Refoundation;
 use bftfs_fs::{FileSystem, LockNudge, decode_outcome, nudged_delegation, nudged_owner};
 use bftfs_host::HostedService as _;
 use bftfs_proto::auth::{MacKey, Signer};
@@ -128,7 +129,11 @@ impl Player {
         }
         if let Some(source) = step.head.strip_prefix("adopt ") {
             let (backup, lost) = split(source, usize::MAX);
-            self.adopt(Digest(unhex(backup).try_into().unwrap()), &lost);
+            self.adopt(Digest(unhex(backup).try_into().unwrap()), &lost, false);
+            return vec![self.state()];
+        }
+        if let Some(origin) = step.head.strip_prefix("inherit ") {
+            self.adopt(Digest(unhex(origin).try_into().unwrap()), &[], true);
             return vec![self.state()];
         }
         let requests: Vec<Request> = step.given.iter().map(|line| request(line)).collect();
@@ -179,13 +184,26 @@ impl Player {
         states.into()
     }
 
-    fn adopt(&mut self, members: Digest, lost: &[u64]) {
+    fn adopt(&mut self, members: Digest, lost: &[u64], is_closed: bool) {
         let (mut tree, mut sessions) = (self.replica.tree().clone(), Tree::new());
         let time = self.replica.time();
         let values = tree.prefix(CONTENTS[0]).chain(tree.prefix(ATTRIBUTES[0]));
         let keys: Vec<_> = values.map(|(key, _)| key.to_vec()).collect();
         for index in lost {
             mark_lost(&mut tree, &keys[usize::try_from(*index).unwrap()], time);
+        }
+        if is_closed {
+            let succession = Refoundation {
+                origin: members,
+                time,
+                level: 6,
+                replicas: 4,
+                is_joint: false,
+                administrators: vec![ClientId(1)],
+                listed: [(ClientId(2), "listed".into())].into(),
+                former_names: [].into(),
+            };
+            succession.apply(&mut tree).unwrap();
         }
         let roots = [sessions.seal().root, tree.seal().root];
         let root = StateRoot { seq: Seq(0), time, sessions: roots[0], service: roots[1], members };

@@ -23,6 +23,7 @@ mod script;
 mod seals;
 mod sharing;
 mod space;
+mod successions;
 mod terms;
 
 use std::fmt::Write as _;
@@ -206,6 +207,7 @@ fn scenes_of_level_6(script: &mut Script) {
     script.first_scene("rights of open files", of_level_5, level6::open_rights);
     script.first_scene("seals", of_level_5, seals::seals);
     script.first_scene("admissions with a subtree", (of_level_5.0, 2), seals::admissions);
+    script.first_scene("closed restores", of_level_5, successions::readmissions);
 }
 
 fn cluster_file() -> String {

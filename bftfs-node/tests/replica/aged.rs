@@ -4,7 +4,6 @@
 use std::fs;
 use std::time::SystemTime;
 
-use bftfs_certs::renew_id;
 use bftfs_config::{ClusterFile, Identity};
 use bftfs_fs::{FileSystem, Lock, LockKind, RegisteredClient, Response, Rule};
 use bftfs_proto::auth::Signer;
@@ -173,9 +172,12 @@ fn an_aged_cluster_is_verified_transferred_backed_up_and_restored() {
     cluster.start_one(3);
 
     cluster.lose_all();
-    renew_id(&dir).unwrap();
+    cluster.renew();
     let said = cluster.restore_all(&first);
-    assert_eq!(said.matches(": revoked").count(), CHANGES as usize / 2);
+    assert!(said.contains(&format!("closed     {} users", CHANGES / 2 + 1)), "{said}");
+    admin::done(&cluster, &["readmit", "--all"]);
+    admin::done(&cluster, &["readmit", "alice"]);
+    assert_eq!(admin::done(&cluster, &["list"]).matches(": revoked").count(), CHANGES as usize / 2);
     let alice = cluster.client("alice");
     assert!(["c0", "c299", "today"].iter().all(|name| lookup(&alice, name).is_ok()));
 }

@@ -3,8 +3,7 @@
 use std::fs;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use bftfs_certs::{former_cluster_path, renew_id};
-use bftfs_config::ClusterFile;
+use bftfs_dev::found_again;
 use bftfs_dev::write_private;
 use bftfs_fs::{RegisteredClient, Response, Rule};
 use bftfs_proto::types::ClientId;
@@ -68,11 +67,16 @@ impl Cluster {
         said[0].clone()
     }
 
-    /// Gives the cluster a new id, and returns its former file.
-    fn renew(&self) -> PathBuf {
-        let id = ClusterFile::load(&cluster_path(self.dir.path())).unwrap().id;
-        renew_id(self.dir.path()).unwrap();
-        former_cluster_path(self.dir.path(), &id)
+    /// Gives the cluster a new id and new keys, and returns its former file.
+    pub(super) fn renew(&self) -> PathBuf {
+        found_again(self.dir.path(), &[]).unwrap()
+    }
+
+    /// Lets all users back in, after a restore or an import.
+    pub(super) fn readmit(&self) {
+        let all: Value = serde_json::from_str(&admin::done(self, &["readmit", "--json"])).unwrap();
+        let ids = Vec::from_iter(all.as_array().unwrap().iter().map(|it| it["id"].to_string()));
+        admin::done(self, &[vec!["readmit"], ids.iter().map(String::as_str).collect()].concat());
     }
 }
 
@@ -104,7 +108,7 @@ fn an_idle_cluster_is_restored_with_all_that_it_acknowledged() {
     let present = cluster_path(cluster.dir.path());
     let refusal = |from: &Path, trusted: &Path| cluster.restore(0, from, trusted).unwrap_err();
     assert!(refusal(&cluster.backups(), &present).contains("under this cluster's id"));
-    let former = cluster.renew();
+    let former = found_again(cluster.dir.path(), &["alice"]).unwrap();
     let kept = former.file_name().unwrap().to_str().unwrap();
     assert!(refusal(&cluster.backups(), &present).contains(kept));
     let archive = cluster.dir.path().join("archive");
@@ -114,11 +118,12 @@ fn an_idle_cluster_is_restored_with_all_that_it_acknowledged() {
     assert!(said.contains("as the settings of backups") && !said.contains("archive"), "{said}");
     let said = cluster.restore_all(&former);
     let facts = ["cluster", "time", "digest"].map(|field| made[field].as_str().unwrap());
-    let clients =
-        ["approvals  2", "1 alice: reads and writes everything, administers", "bob: revoked"];
+    let clients = ["approvals  2, of alice, admin", "closed     0 users"];
     assert!(facts.iter().chain(&clients).all(|fact| said.contains(fact)), "{said}");
     cluster.wait_until(0, |status| status["verdict"]["faults_tolerated"] == 1);
 
+    let has_begun = |log: &String| log.contains("the restored cluster begins to run");
+    assert!(bftfs_dev::wait_until(PATIENCE, || has_begun(&admin::done(&cluster, &["log"]))));
     let log = admin::done(&cluster, &["log"]);
     assert!(log.contains(facts[2]) && log.ends_with("by the operators of the replicas\n"), "{log}");
 
@@ -148,6 +153,7 @@ fn status_names_the_replicas_that_began_with_another_state() {
     for (id, from) in [cluster.backups(), cluster.backups(), older].iter().enumerate() {
         cluster.restore(id, from, &former).unwrap();
     }
+    fs::remove_file(&former).unwrap();
     run(&mut cluster.command_with("format", 3, &cluster.data(3))).unwrap();
     cluster.start_all();
     for (id, others) in [(0, &[2, 3][..]), (2, &[0, 1, 3]), (3, &[0, 1, 2])] {
@@ -213,6 +219,7 @@ fn backups_under_load_are_listed_verified_and_pruned() {
     let former = cluster.renew();
     assert_eq!(cluster.keep("verify", &trusted).unwrap_err().0, 1, "it has another id now");
     cluster.restore_all(&former);
+    cluster.readmit();
     let alice = cluster.client("alice");
     assert!((0..acknowledged).all(|number| lookup(&alice, &number.to_string()).is_ok()));
 }

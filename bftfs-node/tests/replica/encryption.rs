@@ -105,12 +105,13 @@ fn encrypted_packs_are_scrubbed_backed_up_exported_salvaged_and_restored() {
     cluster.export(&["--salvage"], 3);
 
     fs::remove_dir_all(cluster.data(0)).unwrap();
-    bftfs_certs::renew_id(cluster.dir.path()).unwrap();
+    cluster.renew();
     let mut import = cluster.command_with("format", 0, &cluster.data(0));
     import.arg("--import").arg(cluster.dir.path().join("whole"));
     assert!(import.arg("--cold").arg(cluster.write_settings(LINE)).status().unwrap().success());
     assert_eq!(cluster.disk_format(0), 6);
     cluster.start_all();
+    cluster.readmit();
     let client = cluster.client("alice");
     (0..BLOCKS).step_by(9).for_each(|number| check_block(&client, number, PIECE_BYTES));
 }

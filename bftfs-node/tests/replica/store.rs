@@ -74,7 +74,7 @@ fn an_import_moves_contents_to_a_bucket_and_leaves_none_there_if_it_fails() {
     let (data, bucket) = (cluster.data(0), cluster.dir.path().join("bucket"));
     fs::remove_dir_all(&data).unwrap();
     fs::create_dir(&bucket).unwrap();
-    bftfs_certs::renew_id(cluster.dir.path()).unwrap();
+    cluster.renew();
     let begin = || {
         let mut format = cluster.command_with("format", 0, &data);
         format.args(["--import", "/dev/stdin", "--cold"]).arg(&bucket);
@@ -97,6 +97,7 @@ fn an_import_moves_contents_to_a_bucket_and_leaves_none_there_if_it_fails() {
     assert!(whole.wait().unwrap().success());
     cluster.start_all();
     assert_eq!(cluster.wait_until(0, |_| true)["store"]["cold"]["packs"], 1);
+    cluster.readmit();
     let client = cluster.client("alice");
     (0..BLOCKS).step_by(50).for_each(|number| check_block(&client, number, PIECE_BYTES));
 }

@@ -5,8 +5,6 @@ use std::fs;
 use std::io::Write as _;
 use std::os::unix::fs::PermissionsExt as _;
 
-use bftfs_certs::renew_id;
-
 use super::*;
 
 /// Contents and modification times of all files below a directory.
@@ -301,12 +299,12 @@ fn a_cluster_is_restored_only_under_a_new_id() {
         let said = String::from_utf8(output.stderr).unwrap();
         output.status.success().then_some(()).ok_or(said)
     };
-    let said = import(0, &cluster.data(0)).unwrap_err();
+    let mut empty = cluster.command_with("format", 0, &cluster.data(0));
+    let said = String::from_utf8(empty.stderr(Stdio::piped()).output().unwrap().stderr).unwrap();
     assert!(said.contains("has already started under this cluster's id"), "{said}");
-    assert!(said.contains("bftfs-certs new-id"), "{said}");
     let said = import(0, &cluster.dir.path().join("another-disk")).unwrap_err();
     assert!(said.contains("was exported under this cluster's id"), "{said}");
-    renew_id(cluster.dir.path()).unwrap();
+    cluster.renew();
     (0..4).for_each(|id| import(id, &cluster.data(id)).unwrap());
     // A replica that still has the old data does not belong to this cluster.
     let mut old = cluster.command_with("run", 3, &moved(3));
@@ -314,6 +312,7 @@ fn a_cluster_is_restored_only_under_a_new_id() {
     let said = String::from_utf8(output.stderr).unwrap();
     assert!(!output.status.success() && said.contains("belongs to replica 3 of cluster"), "{said}");
     cluster.start_all();
+    cluster.readmit();
     let client = cluster.client("alice");
     assert!(lookup(&client, "kept").is_ok());
     assert_eq!(lookup(&client, "regretted"), Err(Errno::ENOENT));
@@ -327,7 +326,7 @@ fn no_replica_starts_from_a_damaged_archive() {
     export.arg("export").arg("--cluster").arg(cluster_path(old.dir.path()));
     export.args(["--id", "0"]).arg("--data").arg(old.data(0)).arg("--out").arg(&archive);
     assert!(export.stdin(Stdio::null()).status().unwrap().success());
-    renew_id(old.dir.path()).unwrap();
+    old.renew();
     let whole = fs::read(&archive).unwrap();
     let mut altered = whole.clone();
     altered[50_000] ^= 1;

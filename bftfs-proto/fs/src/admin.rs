@@ -10,4 +10,4 @@ pub(crate) mod raise;
 pub mod registry;
 pub(crate) mod replicas;
 pub(crate) mod requests;
-pub(crate) mod succession;
+pub mod succession;

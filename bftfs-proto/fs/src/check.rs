@@ -27,6 +27,7 @@ use crate::admin::guard::Lone;
 use crate::admin::registry::{self, Registry};
 use crate::admin::replicas::Replicas;
 use crate::admin::requests::{Approvals, Requests, fit};
+use crate::admin::succession::Inherited;
 use crate::attributes::{FileType, Ino};
 use crate::files::xattr::VALUE_BYTES_MAX;
 use crate::layout::{
@@ -34,7 +35,7 @@ use crate::layout::{
     REGISTRY_KEY, Slot, Superblock, TARGET_BYTES_MAX, table,
 };
 use crate::level::Levels;
-use crate::operation::{AdminLogEntry, AdminRequest, DiskSpace, RegisteredClient};
+use crate::operation::{AdminLogEntry, AdminRequest, ClosedClient, DiskSpace, RegisteredClient};
 use crate::salvage::level_of_mark;
 use crate::sessions::delegation::{Delegation, Holder};
 use crate::sessions::limbo::{Subscriber, Subscriptions};
@@ -180,6 +181,7 @@ fn read_guard(key: &[u8], bytes: &[u8]) -> Option<()> {
     match layout::number_of(key) {
         Some(number) => (record::<AdminLogEntry>(bytes)?.number == number).then_some(()),
         None if key == layout::LONE_KEY => record::<Lone>(bytes).map(drop),
+        None if key == layout::SUCCESSION_KEY => record::<Inherited>(bytes).map(drop),
         None => record::<u64>(bytes)
             .filter(|_| matches!(key, layout::GUARD_KEY | layout::UNGUARDED_KEY))
             .map(drop),
@@ -236,7 +238,11 @@ impl Tables {
             table::GUARD => read_guard(key, &read()?)?,
             table::CLIENT if key == REGISTRY_KEY => self.registry = Some(record(&read()?)?),
             table::CLIENT => {
-                self.clients.insert(layout::client_of(key)?, registry::decode(&read()?)?.0);
+                let (client, _, closed) = registry::decode(&read()?)?;
+                if let Some(ClosedClient { rule, .. }) = closed {
+                    (client.rule.is_none() && !rule.admin && rule.check().is_ok()).then_some(())?;
+                }
+                self.clients.insert(layout::client_of(key)?, client);
             }
             table::INDEX if key == INDEX_KEY && !entry.is_empty() => {
                 self.indexed_below = Some(read()?.to_vec());

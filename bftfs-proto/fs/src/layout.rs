@@ -460,6 +460,8 @@ pub(crate) const GUARD_KEY: &[u8] = &[table::GUARD];
 pub(crate) const UNGUARDED_KEY: &[u8] = &[table::GUARD, 0];
 /// The logged snapshots that needed no approvals.
 pub(crate) const LONE_KEY: &[u8] = &[table::GUARD, 0, 0];
+/// Only a cluster that began with the state of another one has this key, from level 6.
+pub(crate) const SUCCESSION_KEY: &[u8] = &[table::GUARD, 0, 0, 0];
 
 /// The key of the delegation whose last number this is. Looking for a number finds the delegation
 /// that it may belong to.

@@ -42,8 +42,7 @@ pub use admin::capacity::{agreed_capacity, reported_disk};
 pub use admin::guard::{ADMIN_LOG_ENTRIES_MAX, is_guarded};
 pub use admin::raise::replicas_below;
 pub use admin::replicas::voting_report;
-pub use admin::succession::replace_administrators;
-pub use admin::{approvals, registry};
+pub use admin::{approvals, registry, succession};
 pub use attributes::{Attributes, FileType, Ino, ROOT, SetTime, Statistics, Time};
 pub use call::{
     BadEncoding, Call, Credentials, GROUPS_MAX, decode_outcome, encode_outcome, is_urgent,
@@ -55,11 +54,11 @@ pub use garbage::{REMOVED_FILES_MAX, removed_files};
 pub use inspect::{inspect, statistics};
 pub use level::{LEVEL, LevelOf, agreed_level, claimed_level, level_report};
 pub use operation::{
-    AdminLogEntry, AdminRequest, Allocation, COPY_BYTES_MAX, Capacity, DirectoryEntry, DiskSpace,
-    IdRange, Lane, Lock, LockClass, LockKind, LockQuestion, Logged, OPERATION_STEPS_MAX, Operation,
-    Outcome, RANGES_MAX, READ_BYTES_MAX, READDIR_BYTES_MAX, RELEASES_MAX, RUNS_MAX,
-    RegisteredClient, RenameMode, Response, Rule, SetAttributes, Sought, Touch, WRITE_BYTES_MAX,
-    XattrMode, access, masked,
+    AdminLogEntry, AdminRequest, Allocation, COPY_BYTES_MAX, Capacity, ClosedClient,
+    DirectoryEntry, DiskSpace, IdRange, Lane, Lock, LockClass, LockKind, LockQuestion, Logged,
+    OPERATION_STEPS_MAX, Operation, Outcome, RANGES_MAX, READ_BYTES_MAX, READDIR_BYTES_MAX,
+    RELEASES_MAX, RUNS_MAX, Readmission, RegisteredClient, RenameMode, Response, Rule,
+    SetAttributes, Sought, Touch, WRITE_BYTES_MAX, XattrMode, access, masked,
 };
 pub use service::FileSystem;
 pub use sessions::delegation::{

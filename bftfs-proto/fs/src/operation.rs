@@ -26,7 +26,7 @@ pub use arguments::{
     SetAttributes, Sought, Touch, XattrMode, masked,
 };
 pub use authors::AuthorRun;
-pub use clients::{IdRange, RANGES_MAX, RegisteredClient, Rule};
+pub use clients::{ClosedClient, IdRange, RANGES_MAX, Readmission, RegisteredClient, Rule};
 pub use history::{
     History, HistoryChange, HistoryQuestion, LegalHold, RetainedDirectory, Retention,
     RetentionTerms, Schedule, Searched, SnapshotInfo, SubtreeAdmission,

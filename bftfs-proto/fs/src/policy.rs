@@ -39,6 +39,7 @@ use bftfs_proto::types::{ClientId, Mono, Now, Principal, ReplicaId, SessionId};
 use crate::admin::capacity::{agreed_capacity, reported_disk};
 use crate::admin::raise::recount;
 use crate::admin::replicas::voting_report;
+use crate::admin::succession::is_undated;
 use crate::attributes::Ino;
 use crate::garbage::{has_garbage, lockers};
 use crate::level::level_report;
@@ -211,6 +212,9 @@ impl ReplicaPolicy {
             let (reported, next) = (reported_disk(tree, me), replica.executed().next());
             let report = (disk.and_then(|_| self.disk.due(now.mono, reported)))
                 .or_else(|| level_report(tree, me, self.level))
+                .or_else(|| {
+                    is_undated(tree).then_some(Operation::ReportLevel { level: self.level })
+                })
                 .or_else(|| is_ready.then(|| voting_report(tree, me, known)).flatten())
                 .or_else(|| recount(tree, replica.replicas(), next, self.level).filter(|_| votes))
                 .or_else(|| {

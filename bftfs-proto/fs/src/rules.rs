@@ -483,6 +483,7 @@ impl Admitted {
             | Response::Reservations(_)
             | Response::AllRequests { .. }
             | Response::Paths(_)
+            | Response::Succession { .. }
             | Response::Expired(_)
             | Response::Replayed { .. }
             | Response::LaneReplayed { .. } => {}

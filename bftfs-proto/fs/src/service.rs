@@ -17,6 +17,7 @@ use crate::admin::guard;
 use crate::admin::raise;
 use crate::admin::registry;
 use crate::admin::replicas;
+use crate::admin::succession;
 use crate::apply::{dry_run, execute, query};
 use crate::attributes::{FileType, ROOT, Time};
 use crate::call::{Credentials, decode_outcome, encode_outcome, encode_result};
@@ -28,7 +29,7 @@ use crate::layout::{
     self, COOKIE_FIRST, Inode, REMOVED_BLOCKS_MAX, SUPERBLOCK_KEY, Superblock, mark, table,
 };
 use crate::level::{self, LevelOf};
-use crate::operation::Operation;
+use crate::operation::{HistoryChange, Operation, Response};
 use crate::rules::{Admitted, FREE, admit};
 use crate::sessions::locks::expired;
 use crate::sessions::{delegation, home};
@@ -141,7 +142,12 @@ impl Service for FileSystem {
             replicas::check_founders(state, operation, keys.founders)?;
             let before = registry::key_before(state, operation);
             let may_rise = registry::may_end_revoked_keys(state, operation);
+            let readmits = *operation == Operation::ChangeHistory(HistoryChange::Readmit);
+            let waiting = if readmits { succession::waiting(state) } else { Vec::new() };
             let outcome = execute(state, &circumstances, admitted, nudges);
+            if outcome == Ok(Response::Done) {
+                keys.changed.extend(waiting.into_iter().map(|(id, client)| (id, client.key)));
+            }
             keys.changed.extend(before.and_then(|before| registry::new_key(state, before)));
             if may_rise {
                 keys.changed.extend(registry::revoked(state));
@@ -234,8 +240,8 @@ impl Service for FileSystem {
         }
     }
 
-    /// A signed backup of a joint cluster is guarded, and keeps its administration. Whoever kept an
-    /// archive can have put any key into it, so the founders are the only clients then.
+    /// A restored state is guarded, and keeps its administration. Releases up
+    /// to 0.5.0 stored an archive as it was, with any key: the founders are the only clients then.
     fn begin_jointly(&self, state: &mut Tree) {
         if !guard::is_guarded(state) {
             guard::forget(state);

@@ -86,6 +86,7 @@ features! {
     // These go by the level at which the cluster began.
     2 ComparedSettings "Replicas whose cluster files differ in a setting refuse each other.",
     2 Restores "A cluster can begin with a backup, or with an archive of a higher level.",
+    6 ClosedRestores "A cluster that begins with a backup or archive admits only its founders.",
     2 JointClusters "Several organisations can found a cluster.",
 }
 

@@ -9,7 +9,7 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use bftfs_certs::{former_cluster_path, renew_id};
+use bftfs_certs::former_cluster_path;
 use bftfs_client::Files;
 use bftfs_config::ClusterFile;
 use bftfs_dev::{BucketFault, Garage, MountMode, MountRequest, Proxy, command, wait_until};
@@ -174,8 +174,7 @@ impl Site<'_> {
 
     fn lose_replicas(&self) -> Result<()> {
         (0..4).try_for_each(|id| fs::remove_dir_all(self.lab.cluster.data_dir(id)))?;
-        renew_id(self.lab.cluster.dir())?;
-        Ok(())
+        bftfs_dev::found_again(self.lab.cluster.dir(), &[]).map(drop)
     }
 
     fn import(&self, archive: &Path) -> Result<()> {
@@ -183,7 +182,8 @@ impl Site<'_> {
             let [_, said] = run(node(self.lab, "format", id)?.arg("--import").arg(archive), 0)?;
             ensure!(said.contains("INCOMPLETE"), "{said}");
         }
-        self.start()
+        self.start()?;
+        admin(self.lab, &["readmit", "alice"]).map(drop)
     }
 
     /// Packs move with checkpoints, and both superblocks have the result two checkpoints later.

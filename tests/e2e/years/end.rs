@@ -4,7 +4,7 @@ use anyhow::{Context as _, Result, ensure};
 use bftfs_dev::say;
 
 use super::{ALICE, BOB, FIRST_CASE, LATE_STEP, Site};
-use crate::joint::{EAST, WEST};
+use crate::joint::{EAST, Hosts, WEST};
 
 const SUMS: &str = "cd /mnt/b; find logs cases -type f -exec sha256sum {} +";
 
@@ -55,7 +55,7 @@ impl Site<'_> {
     }
 
     fn check_receipts(&self) -> Result<()> {
-        self.run(EAST, "diff -r -x '*.sig' -x '.*' receipts/east receipts/north")?;
+        self.run(EAST, "diff -r -x '*.sig' -x '.*' -x 'admin-log-*' receipts/east receipts/north")?;
         let lacking = (1..=self.step).find(|step| {
             let (snapshot, day) = (self.snapshot(*step), &self.days[*step as usize - 1]);
             let last = format!("{step}-{}", self.plan.cases_per_step);
@@ -89,23 +89,21 @@ impl Site<'_> {
         for host in self.replicas {
             self.run(host, "systemctl stop bftfs-node")?;
         }
+        let founders =
+            Vec::from_iter(self.replicas.into_iter().zip(["east", "north", "south", "west"]));
+        Hosts::new(self.testbed).found_again(&founders, &[ALICE, BOB])?;
         let restore = format!(
-            "bftfs-certs prepare-restore | grep ^fingerprint
-            bftfs-node restore --from backup --backup {name} 2>&1 | grep -e ^digest -e ^state"
+            "bftfs-node restore --from backup --backup {name} 2>&1 | grep -e ^digest -e ^state"
         );
         let said = self.replicas.iter().map(|host| self.run(host, &restore));
         let said = said.collect::<Result<Vec<_>>>()?;
-        ensure!(said.iter().all(|it| *it == said[0] && it.lines().count() == 3), "{said:?}");
+        ensure!(said.iter().all(|it| *it == said[0] && it.lines().count() == 2), "{said:?}");
         for host in self.replicas {
-            self.run(host, "systemctl start bftfs-node; rm -r /var/lib/bftfs/before-restore-*")?;
+            self.run(host, "systemctl start bftfs-node")?;
         }
-        let shown = self.run(EAST, "cp /etc/bftfs/cluster.toml new.toml; bftfs-certs show")?;
-        let fingerprint = shown.lines().find_map(|it| it.strip_prefix("fingerprint "));
-        let fingerprint = fingerprint.context("no fingerprint")?.replace(' ', "-");
-        for user in [ALICE, BOB] {
-            self.run(user, &format!("bftfs-certs follow new.toml --fingerprint {fingerprint}"))?;
-            self.mount(user)?;
-        }
+        self.run(EAST, "bftfs-node admin readmit --all || (($? == 3))")?;
+        self.run(WEST, "bftfs-node admin readmit --all")?;
+        [ALICE, BOB].into_iter().try_for_each(|user| self.mount(user))?;
         self.record.has_contents(step, &self.run(BOB, SUMS)?)?;
         self.run(ALICE, "echo restored >/mnt/a/word; sync /mnt/a")?;
         self.run(BOB, "grep -x restored /mnt/b/word").map(drop)

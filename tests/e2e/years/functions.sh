@@ -48,4 +48,4 @@ check() {
 }
 
 # bytes_in DIRECTORY: the size of its files.
-bytes_in() { find "$1" -type f -printf '%s\n' | awk '{ sum += $1 } END { printf "%.0f\n", sum }'; }
+bytes_in() { find "$@" -type f -printf '%s\n' | awk '{ sum += $1 } END { printf "%.0f\n", sum }'; }

@@ -77,7 +77,7 @@ impl Site<'_> {
             anyhow::Ok([
                 self.replicas.into_iter().map(sent).sum::<Result<u64>>()?,
                 self.number(EAST, hashed)?,
-                self.number(EAST, "bytes_in receipts/east")?,
+                self.number(EAST, "bytes_in receipts/east/logs receipts/east/cases")?,
                 self.number(WEST, "bytes_in backup")?,
                 self.status(WEST)?["store_read_bytes"].as_u64().context("no count")?,
             ])

@@ -15,7 +15,7 @@ use std::num::NonZeroU64;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
@@ -62,6 +62,8 @@ pub(crate) struct Cluster {
     programs: PathBuf,
     /// The programs of the earlier release, if the cluster is mixed.
     pub(crate) old: Option<PathBuf>,
+    /// The cluster was founded again, with today's programs on all hosts.
+    is_restored: AtomicBool,
     pub(crate) promises: Promises,
     /// Whether several organisations own it.
     is_joint: bool,
@@ -100,6 +102,7 @@ impl Cluster {
             programs: programs.to_owned(),
             promises: promises(seed, old.is_some()),
             old,
+            is_restored: AtomicBool::new(false),
             is_joint,
             buckets: is_cold.then(|| Buckets::start(dir, &testbed)).transpose()?,
             testbed: Mutex::new(testbed),
@@ -234,9 +237,13 @@ impl Cluster {
     pub(crate) fn back_up_and_restore(&self) -> Result<()> {
         self.back_up()?;
         fs::rename(self.dir.join("data"), self.dir.join("data-before-restore"))?;
-        fs::copy(self.dir.join("keys/cluster.toml"), self.dir.join("former.toml"))?;
-        self.renew_id()?;
-        self.format(&["restore", "--from", "backups", "--signed-by", "former.toml"])
+        self.is_restored.store(true, Ordering::Relaxed);
+        self.found_again()?;
+        self.format(&["restore", "--from", "backups"])?;
+        self.administer(
+            &[&["readmit"][..], if self.is_joint { &["--all"] } else { &MOUNTS }].concat(),
+            &[],
+        )
     }
 
     /// Makes a backup beside a running replica, and stops all.
@@ -321,7 +328,9 @@ impl Cluster {
     }
 
     fn old_on(&self, host: &str) -> Option<&PathBuf> {
-        self.old.as_ref().filter(|_| OLD_HOSTS.contains(&host))
+        self.old
+            .as_ref()
+            .filter(|_| OLD_HOSTS.contains(&host) && !self.is_restored.load(Ordering::Relaxed))
     }
 
     /// Has a command run in the network of a host, with that host's log.

@@ -291,7 +291,7 @@ impl StatusReport {
             Some(peer) if peer.last_stable == 0 && self.other_origins.contains(&id) => {
                 "it began with other files than this one. If all replicas but one agree, recover \
                  the odd one, which may be this one. Otherwise all must start again from the same \
-                 backup or archive, with `--new-administrators` on all or on none"
+                 backup or archive"
             }
             Some(peer) if peer.last_executed < self.executed_earlier.saturating_sub(LAG_MAX) => {
                 "it is far behind"

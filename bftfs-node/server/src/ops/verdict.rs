@@ -27,7 +27,7 @@ const KEPT_FROM_VOTING: &str = "this replica cannot vote until enough others hav
     they are. If they all run and this lasts, one keeps it from voting: give it a new key with \
     `bftfs-certs replica` and `bftfs-node admin replica set`";
 const STATE_LOST: &str = "most replicas have lost their data. If they do not catch up, restore a \
-    backup: `bftfs-certs prepare-restore` prints the steps";
+    backup (docs/restore.md)";
 
 /// How urgent it is to act.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -17,6 +17,7 @@ mod handout;
 mod history;
 mod keepers;
 mod level;
+mod readmit;
 mod receipt;
 pub(crate) mod refresh;
 mod replicas;

@@ -7,6 +7,7 @@ mod history;
 pub(crate) mod past;
 pub(crate) mod replicas;
 pub(crate) mod requests;
+mod succession;
 pub(crate) mod walk;
 
 use std::path::Path;
@@ -65,10 +66,6 @@ impl Session {
             ClientHandle::spawn_with(cluster, certificate, key, ClientSettings::direct(timeout))?;
         let readiness = client.ready(timeout);
         ensure!(readiness.is_ready(), "no quorum within {timeout:?}: {readiness}");
-        if !file.is_joint() {
-            // No replica runs in the owner's directory, to end a restore there.
-            crate::tools::restore_mark::unmark(cluster);
-        }
         let connection = client.connection();
         Ok(Self { id, identity, file, client, connection, timeout })
     }

@@ -18,7 +18,7 @@ use std::sync::Barrier;
 use std::thread;
 use std::time::Duration;
 
-use bftfs_certs::{ClusterPlan, Subject, cluster_path, init, leaf_paths, renew_id};
+use bftfs_certs::{ClusterPlan, Subject, cluster_path, init, leaf_paths};
 use bftfs_config::ClusterFile;
 use bftfs_fs::{Call, Credentials, FileSystem, Ino, Operation, ROOT, XattrMode, decode_outcome};
 use bftfs_node_server::certified::Certified;
@@ -90,7 +90,7 @@ impl World {
         init(&ClusterPlan::development(dir.path())).unwrap();
         let mut file = ClusterFile::load(&cluster_path(dir.path())).unwrap();
         (0..).zip(&mut file.replicas).for_each(|(id, member)| member.key = signer(id).public());
-        renew_id(dir.path()).unwrap();
+        bftfs_dev::found_again(dir.path(), &[]).unwrap();
         let options = DataOptions {
             segment_bytes: 4 * 4096,
             dead_bytes: 0,
@@ -256,7 +256,6 @@ impl World {
             backup,
             signed_by: Some(signed_by),
             accept_former_keys,
-            new_administrators: false,
             cold: None,
             json: false,
         };

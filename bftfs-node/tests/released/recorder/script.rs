@@ -125,6 +125,12 @@ impl Script {
         self.step(head, Vec::new());
     }
 
+    /// Goes on closed from this origin, with client 1 as the administrator and client 2 listed.
+    pub(super) fn inherit(&mut self, origin: Digest) {
+        self.numbers.clear();
+        self.step(format!("inherit {origin}"), Vec::new());
+    }
+
     /// Orders operations so many times. The last has to succeed.
     #[track_caller]
     pub(super) fn repeat(&mut self, rounds: usize, calls: &[(Actor, Operation)]) {

@@ -13,6 +13,7 @@ use bftfs_state::Tree;
 
 use crate::admin::approvals::{self, approved_level};
 use crate::admin::replicas::{self, is_settled};
+use crate::admin::succession;
 use crate::errno::Errno;
 use crate::level::{Feature, Levels, agreed_level};
 use crate::operation::{AdminRequest, Operation, Outcome, Response};
@@ -64,6 +65,7 @@ impl Writer<'_> {
             levels.raise(self.tree, lowest, self.now);
         }
         levels.store(self.tree);
+        succession::date(self.tree, self.now);
         Ok(Response::Done)
     }
 

@@ -17,7 +17,9 @@ use crate::errno::Errno;
 use crate::layout::{self, REGISTRY_KEY, table};
 use crate::level::{Feature, has};
 use crate::objects;
-use crate::operation::{Operation, Outcome, RegisteredClient, Response, Rule};
+use crate::operation::{
+    ClosedClient, Operation, Outcome, Readmission, RegisteredClient, Response, Rule,
+};
 use crate::state::{Reader, Writer};
 
 pub use crate::admin::paths::PATHS_MAX;
@@ -108,17 +110,28 @@ pub(crate) fn may_end_revoked_keys(tree: &Tree, operation: &Operation) -> bool {
 
 /// Decodes a record and notes its version.
 fn read(tree: &Tree, record: &[u8]) -> RegisteredClient {
-    let (client, changed) = decode(record).expect("records are as they were written");
+    let (client, changed, _) = decode(record).expect("records are as they were written");
     tree.note_version(changed.to_wall().0);
     client
 }
 
-/// Decodes a client's record and the time of its last change, which old states do not have.
-pub(crate) fn decode(record: &[u8]) -> Option<(RegisteredClient, Time)> {
-    match postcard::take_from_bytes(record).ok()? {
-        (client, []) => Some((client, Time::default())),
-        (client, changed) => match postcard::take_from_bytes(changed).ok()? {
-            (changed, []) => Some((client, changed)),
+/// What a restore has left of a client's access, until it has access again. Asking takes no step.
+#[must_use]
+pub fn closed(tree: &Tree, id: ClientId) -> Option<ClosedClient> {
+    tree.uncounted(|| decode(&layout::resident(tree.entry(&layout::client_key(id))?))?.2)
+}
+
+/// Decodes a client's record, the time of its last change, which old states do not have, and what
+/// only a closed client has.
+pub(crate) fn decode(record: &[u8]) -> Option<(RegisteredClient, Time, Option<ClosedClient>)> {
+    let (client, changed) = match postcard::take_from_bytes(record).ok()? {
+        (client, []) => return Some((client, Time::default(), None)),
+        (client, changed) => (client, postcard::take_from_bytes(changed).ok()?),
+    };
+    match changed {
+        (changed, []) => Some((client, changed, None)),
+        (changed, closed) => match postcard::take_from_bytes(closed).ok()? {
+            (closed, []) => Some((client, changed, Some(closed))),
             _ => None,
         },
     }
@@ -128,7 +141,7 @@ fn registry(tree: &Tree) -> Registry {
     layout::load(tree, REGISTRY_KEY).unwrap_or_default()
 }
 
-fn clients_after(
+pub(super) fn clients_after(
     tree: &Tree,
     after: Option<ClientId>,
 ) -> impl Iterator<Item = (ClientId, RegisteredClient)> {
@@ -145,7 +158,7 @@ fn clients_after(
 pub(crate) fn begin(tree: &mut Tree, admins: &[ClientId], read_only: bool) {
     let rule = Some(Rule { admin: true, read_only, ..Rule::default() });
     let record = RegisteredClient { rule, ..RegisteredClient::default() };
-    admins.iter().for_each(|admin| put(tree, *admin, &record, Time::default()));
+    admins.iter().for_each(|admin| put(tree, *admin, &record, Time::default(), None));
 }
 
 /// Removes all records from an initial state.
@@ -156,7 +169,13 @@ pub(crate) fn clear(tree: &mut Tree) {
     tree.remove(REGISTRY_KEY);
 }
 
-pub(super) fn put(tree: &mut Tree, id: ClientId, new: &RegisteredClient, now: Time) {
+pub(super) fn put(
+    tree: &mut Tree,
+    id: ClientId,
+    new: &RegisteredClient,
+    now: Time,
+    closed: Option<ClosedClient>,
+) {
     let old = client(tree, id);
     let mut registry = registry(tree);
     registry.generation += 1;
@@ -165,7 +184,10 @@ pub(super) fn put(tree: &mut Tree, id: ClientId, new: &RegisteredClient, now: Ti
     registry.admins -= u32::from(old.is_some_and(|old| old.is_admin()));
     layout::store(tree, REGISTRY_KEY, &registry);
     tree.note_changed(objects::client(id).0);
-    layout::store(tree, &layout::client_key(id), &(new, now));
+    match closed {
+        None => layout::store(tree, &layout::client_key(id), &(new, now)),
+        Some(closed) => layout::store(tree, &layout::client_key(id), &(new, now, closed)),
+    }
 }
 
 impl Reader<'_> {
@@ -242,7 +264,10 @@ impl Writer<'_> {
     /// could fill the registry, or take each number under which the others are admitting somebody.
     fn record(&mut self, id: ClientId, new: &RegisteredClient) -> Outcome {
         let old = client(self.tree, id);
-        if old.as_ref() == Some(new) {
+        // Revoking a closed client keeps it out of the readmission.
+        let closed = closed(self.tree, id).filter(|_| new.rule.is_none());
+        let waits = closed.as_ref().is_some_and(|it| it.readmission != Readmission::Revoked);
+        if old.as_ref() == Some(new) && !waits {
             return Ok(Response::Done);
         }
         let was_admin = old.as_ref().is_some_and(RegisteredClient::is_admin);
@@ -268,7 +293,9 @@ impl Writer<'_> {
         if new.is_admin() && is_newcomer && is_guarded(self.tree) {
             self.end_requests(|_| true);
         }
-        put(self.tree, id, new, self.now);
+        let closed = closed(self.tree, id).filter(|_| new.rule.is_none());
+        let closed = closed.map(|it| ClosedClient { readmission: Readmission::Revoked, ..it });
+        put(self.tree, id, new, self.now, closed);
         if !has(self.tree, Feature::ClientChanges) {
             return;
         }

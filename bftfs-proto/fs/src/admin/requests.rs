@@ -300,7 +300,7 @@ impl<'a> Subject<'a> {
             C::Retain { name, .. } | C::RetainWith { name, .. } => Self::Directory(name),
             C::Hold { path } | C::Release { path } | C::Erase { path, .. } => Self::Path(path),
             C::Reserve { name, client, .. } => Self::Reservation(name, *client),
-            C::Restored { .. } => Self::Restore,
+            C::Restored { .. } | C::Readmit => Self::Restore,
             C::Close { path } => Self::Closing(path),
             C::Admit(admission) => Self::Client(admission.client),
         }

@@ -56,6 +56,7 @@ impl Reader<'_> {
                 self.expired(directory, after, older_than_secs)
             }
             HistoryQuestion::Paths { ref directories } => self.paths_of(directories),
+            HistoryQuestion::Succession { after } => Ok(self.succession(after)),
             HistoryQuestion::Awaited => Ok(Response::Found(gathering::awaited(tree))),
         }
     }

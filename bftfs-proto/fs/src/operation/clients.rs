@@ -75,3 +75,23 @@ impl RegisteredClient {
         if sound { self.rule.as_ref().map_or(Ok(()), Rule::check) } else { Err(Errno::EINVAL) }
     }
 }
+
+/// What the state keeps of a client whose access a restore has taken (decision 0071).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClosedClient {
+    /// Its permissions in the backup or archive.
+    pub rule: Rule,
+    /// How it gets them back.
+    pub readmission: Readmission,
+}
+
+/// How a closed client gets its access back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Readmission {
+    /// With [`crate::history::HistoryChange::Readmit`], or by itself.
+    WithAll,
+    /// Only by itself: its key or rule is from an archive, or from any copy of a cluster file.
+    ByName,
+    /// As any revoked client: it was revoked after the restore, or has no key.
+    Revoked,
+}

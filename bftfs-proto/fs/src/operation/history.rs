@@ -102,7 +102,8 @@ pub enum HistoryChange {
     /// The cluster began again from a backup. Only the log has this, with the time of the backup
     /// and no meaningful administrator. Asking for it gives EINVAL.
     Restored {
-        /// The digest of the backup.
+        /// The [origin](crate::succession::Refoundation::origin) of the state. A second entry has
+        /// [`RESUMED`](crate::succession::RESUMED), and the time at which the cluster began to run.
         backup: Digest,
     },
     /// Ends the grace of a file, or of all that is below a directory now. No hold changes, and the
@@ -118,6 +119,9 @@ pub enum HistoryChange {
     /// and ENODATA unless [`SubtreeAdmission::is_retained`] is right. It gives EACCES for a parent
     /// that belongs to neither root nor the new owner, except for a retained directory itself.
     Admit(Box<SubtreeAdmission>),
+    /// Gives all clients that wait [for that](crate::Readmission::WithAll) since a restore their
+    /// rules back. ENOENT if there is none.
+    Readmit,
 }
 
 /// A new client, and its new subtree.
@@ -183,6 +187,11 @@ pub enum HistoryQuestion {
         after: u64,
         /// A period that must have passed too, beside that of the retained directory.
         older_than_secs: u64,
+    },
+    /// Returns [`crate::Response::Succession`].
+    Succession {
+        /// The last client of the previous answer.
+        after: Option<ClientId>,
     },
 }
 

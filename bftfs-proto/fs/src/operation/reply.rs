@@ -244,6 +244,13 @@ pub enum Response {
         /// is.
         time: Time,
     },
+    /// What is left of restores and imports.
+    Succession {
+        /// The number of the last snapshot that came from an archive.
+        last_imported: Option<u64>,
+        /// Sorted by id. If they are [`crate::registry::CLIENTS_PAGE`], more may follow.
+        closed: Vec<(ClientId, super::ClosedClient)>,
+    },
 }
 
 impl Response {
@@ -294,6 +301,7 @@ impl Response {
             | Self::Reservations(_)
             | Self::AllRequests { .. }
             | Self::Paths(_)
+            | Self::Succession { .. }
             | Self::Expired(_) => false,
         }
     }

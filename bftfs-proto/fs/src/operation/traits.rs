@@ -181,7 +181,7 @@ impl HistoryChange {
             | Self::Release { .. }
             | Self::Erase { .. } => 4,
             Self::Close { .. } => 5,
-            Self::Admit(_) => 6,
+            Self::Admit(_) | Self::Readmit => 6,
         }
     }
 }
@@ -198,6 +198,7 @@ impl HistoryQuestion {
             | Self::Paths { .. }
             | Self::Awaited => 4,
             Self::RequestsUpTo(_) | Self::Expired { .. } => 5,
+            Self::Succession { .. } => 6,
         }
     }
 }

@@ -29,6 +29,7 @@ mod requests;
 mod rights;
 mod rules;
 mod sharing;
+mod succession;
 mod temporary;
 mod work;
 mod xattr;

@@ -140,16 +140,6 @@ fn a_request_that_ends_leaves_its_reason() {
     assert_eq!(all(host).1, endings[2..]);
     host.begin_anew();
     assert_eq!(all(host), (vec![], vec![]));
-
-    // Also if the restore replaces the administrators.
-    let host = &mut joint(4);
-    ask(host, 1, &revoke(3)).unwrap();
-    ask(host, 4, &retain("a", 1)).unwrap();
-    let (new, time) = ([ClientId(1), ClientId(2)], Wall(host.time));
-    bftfs_fs::replace_administrators(&mut host.tree, &new, true, time);
-    host.service.begin_restored(&mut host.tree, time);
-    assert_eq!(all(host), (vec![], vec![Ending::Restored; 2]));
-    assert_eq!(ask(host, 2, &retain("a", 1)), requested(1, 2));
 }
 
 #[test]

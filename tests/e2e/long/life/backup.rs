@@ -4,7 +4,7 @@ use anyhow::{Context as _, Result, ensure};
 
 use super::Life;
 use super::users::{ALICE, AUDITOR, BOB, MOUNT};
-use crate::joint::{EAST, NEWCOMER, NORTH, SOUTH};
+use crate::joint::{AFTER_WEST, EAST, NORTH, SOUTH};
 
 impl Life<'_> {
     /// Returns the digest. The first backup is by the last release, and the next adds to it.
@@ -17,28 +17,29 @@ impl Life<'_> {
 
     pub(super) fn restore_backup(&self) -> Result<()> {
         let digest = self.back_up()?;
-        let access = || self.hosts.run(NORTH, "bftfs-node admin list; bftfs-node admin log");
-        let before = access()?;
+        let users = || self.hosts.run(NORTH, "bftfs-node admin list | grep -v centre");
+        let log = || self.hosts.admin(NORTH, "log", 0);
+        let (admitted, before) = (users()?, log()?);
         // The record lacks this, as the backup does.
         self.bash(ALICE, "echo too late >>$mount/greeting; sync $mount; umount $mount")?;
         self.bash(BOB, "umount $mount")?;
         self.on_each_replica(|host| self.destroy_disk(host))?;
         self.buckets.values().try_for_each(|(_, garage)| garage.lose_objects())?;
 
-        let machines = [EAST, NORTH, SOUTH, NEWCOMER, ALICE, BOB, AUDITOR];
-        machines.iter().try_for_each(|host| self.bash(host, "bftfs-certs new-id"))?;
-        self.hosts.compare(&machines)?;
+        self.hosts.found_again(&AFTER_WEST, &[ALICE, BOB, AUDITOR])?;
         self.on_each_replica(|host| {
-            let restore = "bftfs-node restore --from backups --signed-by /etc/bftfs/cluster-*.toml";
-            let said = self.hosts.run(host, &format!("{restore} {}", self.cold_option(host)))?;
+            let restore = format!("bftfs-node restore --from backups {}", self.cold_option(host));
+            let said = self.hosts.run(host, &restore)?;
             ensure!(said.contains(&digest), "the backup had the digest {digest}: {said}");
-            self.start(host)
+            Ok(())
         })?;
+        self.on_each_replica(|host| self.start(host))?;
         self.on_each_replica(|host| self.wait_until_ready(host))?;
-        let after = access()?;
+        self.hosts.agree(EAST, SOUTH, "readmit --all")?;
+        let (after, readmitted) = (log()?, users()?);
         let added = after.strip_prefix(&before).unwrap_or_default();
-        let is_logged = added.lines().count() == 2 && added.contains(digest.trim());
-        ensure!(is_logged, "the clients and the log were\n{before}and are\n{after}");
+        ensure!(added.contains(digest.trim()), "the log was\n{before}and is\n{after}");
+        ensure!(readmitted == admitted, "the clients were\n{admitted}and are\n{readmitted}");
         [ALICE, BOB].iter().try_for_each(|user| self.bash(user, MOUNT))
     }
 }

@@ -6,6 +6,8 @@ use std::fs;
 use std::process::Command;
 
 use anyhow::{Result, ensure};
+use bftfs_certs::joint;
+use bftfs_config::ClusterFile;
 use bftfs_dev::testbed::WAITS;
 
 use super::{Cluster, PATIENCE, REPLICAS, credentials};
@@ -18,26 +20,35 @@ const FILE: &str = "keys/cluster.toml";
 
 impl Cluster {
     pub(super) fn make_keys(&self) -> Result<()> {
-        let addresses = REPLICAS.map(|host| Ok(self.testbed().host(host)?.address.to_string()));
-        let addresses = addresses.into_iter().collect::<Result<Vec<_>>>()?;
-        let addresses = addresses.iter().map(String::as_str);
+        let users = [&["--client"][..], &MOUNTS].concat();
+        self.found(if self.is_joint { &["--name", "torture"] } else { &users })
+    }
+
+    /// `options` are for `init` or `found`.
+    fn found(&self, options: &[&str]) -> Result<()> {
+        let hosts = self.members();
+        let addresses = hosts.iter().map(|host| Ok(self.testbed().host(host)?.address.to_string()));
+        let addresses = addresses.collect::<Result<Vec<_>>>()?;
+        let addresses = Vec::from_iter(addresses.iter().map(String::as_str));
         if !self.is_joint {
-            let init = ["init", "--host"].into_iter().chain(addresses).chain(["--client"]);
-            self.certs("keys", &init.chain(MOUNTS).collect::<Vec<_>>())?;
-            return REPLICAS.iter().try_for_each(|host| self.install(host, host));
+            self.certs("keys", &[&["init", "--host"][..], &addresses, options].concat())?;
+            let mut hosts = hosts.iter().enumerate();
+            return hosts.try_for_each(|(id, host)| self.install(&format!("replica-{id}"), host));
         }
         let mut members = Vec::new();
-        for ((name, host), address) in FOUNDERS.into_iter().zip(REPLICAS).zip(addresses) {
+        for ((name, host), address) in
+            FOUNDERS.into_iter().chain(["yonder", "zenith"]).zip(&hosts).zip(addresses)
+        {
             self.certs(&format!("keys/client-{name}"), &["request", name])?;
             let administrator = format!("--administrator=keys/client-{name}/client.crt");
             let member = ["member", name, "--address", address, &administrator];
             self.certs(&format!("etc/{host}"), &member)?;
             members.push(format!("etc/{host}/{name}.member"));
         }
-        let found = ["found", "--name", "torture"].into_iter();
+        let found = ["found"].iter().chain(options).copied();
         let found: Vec<_> = found.chain(members.iter().map(String::as_str)).collect();
         self.certs("keys", &found)?;
-        REPLICAS.iter().try_for_each(|host| self.certs(&format!("etc/{host}"), &found))
+        hosts.iter().try_for_each(|host| self.certs(&format!("etc/{host}"), &found))
     }
 
     /// An owner's users are in the cluster file.
@@ -69,16 +80,17 @@ impl Cluster {
         Ok(format!("{etc}/replica.crt"))
     }
 
-    /// Gives all cluster files a new id.
-    pub(super) fn renew_id(&self) -> Result<()> {
-        self.certs("keys", &["new-id"])?;
-        for folder in self.folders() {
-            if self.is_joint {
-                self.certs(&folder, &["new-id"])?;
-            } else {
-                let own = self.dir.join(folder).join("cluster.toml");
-                fs::copy(self.dir.join(FILE), own)?;
-            }
+    /// Founds the cluster again on the hosts of its present replicas. The mounts follow.
+    pub(super) fn found_again(&self) -> Result<()> {
+        for folder in ["keys", "etc"] {
+            fs::rename(self.dir.join(folder), self.dir.join(format!("{folder}.old")))?;
+        }
+        self.found(&["--like", "keys.old/cluster.toml"])?;
+        let users = MOUNTS.into_iter().filter(|_| self.is_joint);
+        for folder in users.map(|user| format!("keys/client-{user}")) {
+            fs::rename(self.dir.join(folder.replace("keys", "keys.old")), self.dir.join(&folder))?;
+            let print = joint::fingerprint(&ClusterFile::load(&self.dir.join(FILE))?);
+            self.certs(&folder, &["follow", FILE, "--fingerprint", &print])?;
         }
         Ok(())
     }

@@ -8,7 +8,9 @@ use bftfs_config::cluster_file::is_client_name;
 use bftfs_config::identity::Identity;
 use bftfs_fs::approvals::approved_level;
 use bftfs_fs::history::HistoryChange;
-use bftfs_fs::{AdminRequest, Errno, Operation, Outcome, RegisteredClient, Rule, Time};
+use bftfs_fs::{
+    AdminRequest, Errno, Operation, Outcome, Readmission, RegisteredClient, Rule, Time,
+};
 use bftfs_proto::Digest;
 use bftfs_proto::auth::PublicKey;
 use bftfs_proto::types::{ClientId, Principal};
@@ -58,8 +60,8 @@ pub(super) struct Set {
     /// Write the client's cluster file to this new file
     #[arg(long)]
     out: Option<PathBuf>,
-    /// Give a revoked client the last rule that it has in `admin log`, or that of the cluster
-    /// file if it never had another. Other options change that rule
+    /// Give a revoked client the rule that a restore has kept, its last one in `admin log`, or
+    /// that of the cluster file if it never had another. Other options change that rule
     #[arg(long)]
     as_before: bool,
     #[command(flatten)]
@@ -74,6 +76,10 @@ pub(super) fn list(session: &Session, as_json: bool) -> anyhow::Result<()> {
         println!("{}", Value::Array(all));
     } else {
         clients.iter().for_each(|known| println!("{}", shown(known, &paths)));
+        let closed = session.succession()?.closed.into_values();
+        if let count @ 1.. = closed.filter(|it| it.readmission != Readmission::Revoked).count() {
+            eprintln!("{count} of the revoked ones wait for `bftfs-node admin readmit`");
+        }
     }
     Ok(())
 }
@@ -260,6 +266,11 @@ pub(super) fn set(session: &Session, set: &Set) -> anyhow::Result<()> {
 fn rule_to_change(session: &Session, known: &KnownClient, set: &Set) -> anyhow::Result<Rule> {
     let name = &known.client.name;
     match &known.client.rule {
+        None if set.as_before
+            && let Some(it) = session.succession()?.closed.remove(&known.id) =>
+        {
+            Ok(it.rule)
+        }
         Some(_) if set.as_before => bail!("\"{name}\" is not revoked: leave out --as-before"),
         Some(rule) => Ok(rule.clone()),
         None if set.as_before => session.logged_rule(known.id)?.with_context(|| {
@@ -268,7 +279,7 @@ fn rule_to_change(session: &Session, known: &KnownClient, set: &Set) -> anyhow::
         None if set.rule.is_whole() => Ok(Rule::default()),
         None => bail!(
             "the access of \"{name}\" was revoked and its rule deleted: {GIVE_RULE}. If \
-             `bftfs-node admin log` has its last rule, --as-before takes that"
+             `bftfs-node admin log` or a restore has kept its last rule, --as-before takes that"
         ),
     }
 }

@@ -12,8 +12,8 @@ use super::capacity::capacity;
 use super::change::Requested;
 use super::history::change_history;
 use super::{
-    approvals, arguments, authors, clients, expired, guard, history, level, receipt, replicas,
-    reservations, retention,
+    approvals, arguments, authors, clients, expired, guard, history, level, readmit, receipt,
+    replicas, reservations, retention,
 };
 use crate::tools::admin::connection::Session;
 use crate::tools::admin::connection::requests::SEE;
@@ -60,6 +60,9 @@ enum Command {
         /// The client's id or name
         client: String,
     },
+    /// List the users who wait since a restore, or give them their access back. This needs the
+    /// approvals
+    Readmit(readmit::Readmit),
     /// List the replicas; add, remove or replace one while the cluster runs
     Replica {
         #[command(subcommand)]
@@ -162,6 +165,7 @@ pub(crate) fn run(admin: Admin) -> anyhow::Result<ExitCode> {
         Command::Add(add) => clients::add(session, &add),
         Command::Set(set) => clients::set(session, &set),
         Command::Revoke { client } => clients::revoke(session, &client),
+        Command::Readmit(which) => readmit::readmit(session, &which, json),
         Command::Replica { command } => replicas::replica(session, &command, json),
         Command::Approvals { administrators: None } => approvals::list_requests(session, json),
         Command::Approvals { administrators: Some(it) } => approvals::set_approvals(session, it),

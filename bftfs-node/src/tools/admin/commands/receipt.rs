@@ -98,13 +98,21 @@ pub(super) fn receipt(session: &Session, receipt: &Receipt, as_json: bool) -> Re
 
 fn receipts(session: &Session, receipt: &Receipt, as_json: bool) -> Result<()> {
     let history = session.history()?;
+    let mut last_imported = None;
     if let Some(key) = &receipt.sign {
+        last_imported = session.succession()?.last_imported;
         File::open(key).with_context(|| format!("cannot read the key {}", shown_path(key)))?;
     }
     if let Some(count) = receipt.latest {
-        return latest_receipts(session, receipt, &history, count, as_json);
+        return latest_receipts(session, receipt, &history, (count, last_imported), as_json);
     }
     let past = Past::named(session, &history, &receipt.snapshot)?;
+    ensure!(
+        Some(past.snapshot.number) > last_imported,
+        "no receipt was made: the snapshot {:?} comes from an archive, whose keeper can have \
+         forged it. Leave out --sign, or take a new snapshot",
+        receipt.snapshot
+    );
     if receipt.each {
         return Each { receipt, history: &history, past, age: None }.make(as_json);
     }
@@ -116,7 +124,7 @@ fn latest_receipts(
     session: &Session,
     receipt: &Receipt,
     history: &History,
-    count: u16,
+    (count, last_imported): (u16, Option<u64>),
     as_json: bool,
 ) -> Result<()> {
     let schedule = &receipt.snapshot;
@@ -127,6 +135,11 @@ fn latest_receipts(
     ensure!(
         !latest.is_empty(),
         "no snapshot is of a schedule {schedule:?}: see `bftfs-node admin snapshot list`"
+    );
+    latest.retain(|(_, it)| Some(it.number) > last_imported);
+    ensure!(
+        !latest.is_empty(),
+        "the snapshots of {schedule:?} come from an archive, and are not signed: wait for the next"
     );
     let mut failed = 0;
     for (age, snapshot) in latest {

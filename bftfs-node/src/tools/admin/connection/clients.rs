@@ -114,7 +114,7 @@ fn find(mut clients: Vec<KnownClient>, which: &str) -> anyhow::Result<KnownClien
 
 /// The name of a client, or else its id.
 pub(crate) fn name_of(clients: &[KnownClient], id: ClientId) -> String {
-    // `restore --new-administrators` logs its changes under this id.
+    // A restore logs its changes under this id.
     if id == ClientId(0) && clients.iter().all(|known| known.id != id) {
         return OPERATORS.into();
     }

@@ -7,6 +7,7 @@ use bftfs_fs::history::{
     PATH_NAMES_MAX, REMOVED_MAX, RESERVATIONS_MAX, RETAINED_MAX, SubtreeAdmission, places,
 };
 use bftfs_fs::registry::SUBTREE_NAMES_MAX;
+use bftfs_fs::succession::{RESUMED, is_archive};
 use bftfs_fs::{Errno, RANGES_MAX};
 use bftfs_node_server::history::quoted_path;
 use bftfs_node_server::period::{HistoryPeriod, date};
@@ -51,6 +52,11 @@ pub(crate) fn describe(change: &HistoryChange, before: Option<&History>) -> Stri
             describe(&plain, before) + &options(is_append_only, grace_secs)
         }
         HistoryChange::Reserve { ref name, client, balance } => reservation(name, client, balance),
+        HistoryChange::Restored { backup: RESUMED } => "the restored cluster begins to run".into(),
+        HistoryChange::Restored { backup } if is_archive(&backup) => {
+            "IMPORT an archive of this time, which nobody has signed".into()
+        }
+        HistoryChange::Readmit => "readmit the users who wait since the restore".into(),
         HistoryChange::Restored { backup } => {
             format!("RESTORE the backup of this time, digest {backup}; what followed it is gone")
         }
@@ -147,6 +153,7 @@ pub(crate) fn refusal(change: &HistoryChange, errno: Errno, before: &History, mo
                 most.saturating_sub(taken)
             )
         }
+        (HistoryChange::Readmit, Errno::ENOENT) => "no client waits for that".into(),
         (HistoryChange::Unschedule { name }, Errno::ENOENT) => {
             format!("there is no schedule {name:?}: {SEE_LIST}")
         }
