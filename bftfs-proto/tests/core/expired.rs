@@ -98,3 +98,21 @@ fn a_client_has_the_records_of_the_sessions_that_expired_last() {
     assert_eq!(backup.inquire(1, 1), Some(Answer::NoSession));
     assert_eq!([backup.inquire(1, 2), backup.inquire(1, last)], [record(&[]), record(&[])]);
 }
+
+/// The file system then gives no lock of that session back: see its tests in `reclaims.rs`.
+#[test]
+fn a_new_key_of_its_client_voids_the_record_and_that_of_the_service() {
+    let mut backup = Backup::new();
+    backup.order(&[&open(1, 9)]);
+    backup.order(&[&request(0, 1, RAISE)]);
+    backup.idle();
+    backup.order(&[&open(2, 9)]);
+    let mut by_other = |number, text: &'static [u8]| {
+        let asked = signed(2, Body::Operation(SessionId(2), SlotIndex(0), number, text.into()));
+        backup.order(&[&asked]);
+        (answers(&backup.0.ask(&asked))[0].1.clone(), backup.inquire(1, 1))
+    };
+    assert_eq!(by_other(1, FORGOTTEN), (Some(result(b"")), record(&[(0, 1, Some(""))])));
+    by_other(2, NEW_KEY);
+    assert_eq!(by_other(3, FORGOTTEN), (Some(result(b"1")), Some(Answer::NoSession)));
+}

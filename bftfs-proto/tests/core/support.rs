@@ -17,7 +17,7 @@ use bftfs_proto::message::{
     Read, Reply, Request, StateRoot, Tag, Vote,
 };
 use bftfs_proto::replica::{Replica, Setup};
-use bftfs_proto::service::{Context, Nudge, Reading, Service};
+use bftfs_proto::service::{Context, Keys, Nudge, Reading, Service};
 use bftfs_proto::types::{
     ClientId, Lsn, Mono, Now, Object, Principal, ReplicaId, Seq, SessionId, SlotIndex, View, Wall,
 };
@@ -54,6 +54,12 @@ pub(crate) const MEMBERS: &[u8] = b"members ";
 
 /// This operation raises the level to that of the program.
 pub(crate) const RAISE: &[u8] = b"raise";
+
+/// This operation gives client 1 a new key.
+pub(crate) const NEW_KEY: &[u8] = b"new key";
+
+/// This operation returns the last session that the service was told to forget.
+pub(crate) const FORGOTTEN: &[u8] = b"forgotten";
 
 /// The whole string is one object.
 pub(crate) const TEXT: Object = Object(1);
@@ -93,6 +99,26 @@ impl Service for Appends {
         Self::text(state).into()
     }
 
+    fn execute_with_keys(
+        &self,
+        state: &mut Tree,
+        context: &Context,
+        operation: &Bytes,
+        nudges: &mut Vec<Nudge>,
+        keys: &mut Keys<'_>,
+    ) -> Contents {
+        if operation == FORGOTTEN {
+            let session = state.try_get(FORGOTTEN).expect("resident");
+            return session.map(|it| it.to_vec()).unwrap_or_default().into();
+        }
+        keys.changed.extend((operation == NEW_KEY).then_some((ClientId(1), None)));
+        self.execute(state, context, operation, nudges)
+    }
+
+    fn session_forgotten(&self, state: &mut Tree, session: SessionId) {
+        state.insert(FORGOTTEN, session.0.to_string().into_bytes());
+    }
+
     fn query(&self, state: &Tree, context: &Context, operation: &Bytes) -> Option<Reading> {
         state.note_read(TEXT.0);
         let reading = || Reading { result: Self::text(state).into(), version: context.time };
@@ -116,7 +142,7 @@ impl Service for Appends {
     fn session_closed(&self, _: &mut Tree, _: SessionId, _: Wall, _: &mut Vec<Nudge>) {}
 
     fn resident(&self) -> fn(&[u8]) -> bool {
-        |key| key == MEMBERS || key == RAISE
+        |key| [MEMBERS, RAISE, FORGOTTEN].contains(&key)
     }
 
     fn level(&self, state: &Tree) -> u32 {
