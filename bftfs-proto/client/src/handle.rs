@@ -126,6 +126,7 @@ impl ClientHandle {
         let (nonce, clock) = (getrandom::u64().map_err(ClientError::Random)?, Clock::default());
         let mut client = Client::new(file.cluster(), me, identity.signer(), nonce, clock.now());
         client.set_urgent(bftfs_fs::is_urgent);
+        client.set_is_error(bftfs_fs::is_error);
         if let Some(bytes_max) = settings.cache_bytes {
             client = client.with_cache(Arc::new(FileSystem::new(0, 0)), bytes_max);
         }

@@ -158,6 +158,12 @@ fn append<T: Serialize>(value: &T, bytes: Vec<u8>) -> Vec<u8> {
     postcard::serialize_with_flavor(value, bytes).expect("our own types serialise to memory")
 }
 
+/// Whether this encoded outcome is an error. See [`bftfs_proto::client::Client::set_is_error`].
+#[must_use]
+pub fn is_error(outcome: &Bytes) -> bool {
+    matches!(decode_outcome(outcome), Ok(Err(_)))
+}
+
 /// Whether replicas or other mounts wait for this encoded call only for a time, so that a mount
 /// loses something if it is late. See [`bftfs_proto::client::Client::set_urgent`].
 #[must_use]

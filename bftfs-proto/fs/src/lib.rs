@@ -45,7 +45,7 @@ pub use admin::replicas::voting_report;
 pub use admin::{approvals, registry, succession};
 pub use attributes::{Attributes, FileType, Ino, ROOT, SetTime, Statistics, Time};
 pub use call::{
-    BadEncoding, Call, Credentials, GROUPS_MAX, decode_outcome, encode_outcome, is_urgent,
+    BadEncoding, Call, Credentials, GROUPS_MAX, decode_outcome, encode_outcome, is_error, is_urgent,
 };
 pub use check::{CheckNotes, Inconsistency, check, check_with, open_checked};
 pub use errno::Errno;

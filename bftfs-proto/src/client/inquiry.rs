@@ -54,12 +54,15 @@ impl Client {
     }
 
     fn settle_call(&mut self, Call { submission, tag, .. }: Call, record: &ExpiredSession) {
-        let (Tag::Ordered(_, slot, number), Some(ticket)) = (tag, submission.ticket) else {
-            return;
-        };
+        let (Tag::Ordered(_, slot, number), Some(_)) = (tag, submission.ticket) else { return };
         let executed = record.iter().find(|last| (last.slot, last.number) == (slot, number));
         match executed.filter(|_| matches!(submission.how, How::Ordered | How::Fenced)) {
-            Some(last) => self.complete(ticket, last.result.clone().ok_or(Failure::ResultLost)),
+            Some(last) => {
+                self.complete_submission(
+                    &submission,
+                    last.result.clone().ok_or(Failure::ResultLost),
+                );
+            }
             None => self.enqueue(submission),
         }
     }

@@ -1,7 +1,8 @@
 //! Calls for which replicas lack blocks: when they fail, and how their slots become free.
 //!
 //! Replicas do not order such a request, and only an answer frees its slot. So the client *cancels*
-//! it with an empty request of the same number. Whichever is ordered first is executed.
+//! it with an empty request of the same number. Whichever is ordered first is executed. A change
+//! that needs a lost block fails only when that is known, because the block may return.
 
 use alloc::collections::BTreeMap;
 
@@ -52,7 +53,11 @@ impl Client {
         };
         call.lacks.note(from, damaged, self.now);
         if damaged.is_some_and(|block| call.lacks.is_lost(block, &self.cluster, self.now)) {
-            self.fail(tag, Failure::ContentsLost);
+            if call.submission.how.is_read() {
+                return self.fail(tag, Failure::ContentsLost);
+            }
+            call.submission.is_lost = true;
+            self.cancel(tag);
         } else if call.submission.how == How::Optional
             && call.lacks.is_believed(&self.cluster, self.now)
         {
@@ -105,7 +110,7 @@ impl Client {
         self.cancel(tag);
     }
 
-    /// Sends an empty request in the place of one that was given up.
+    /// Sends an empty request in the place of another.
     fn cancel(&mut self, tag: Tag) {
         let Tag::Ordered(session, slot, number) = tag else { return };
         let Some(call) = self.calls.remove(&tag) else { return };

@@ -2,6 +2,7 @@
 
 mod forgotten;
 mod inquiry;
+mod lost_blocks;
 mod repliers;
 mod slow_link;
 

@@ -1,7 +1,7 @@
 //! Keeps later calls from overtaking a change that has no answer.
 //!
 //! A change that timed out or was cancelled may still be executed, also after later operations. So
-//! may one that failed because the client was revoked for a while, or for lack of blocks. It could
+//! may one that failed because the client was revoked for a while, or got no blocks in time. It could
 //! undo what they did, so the next change first sends a [fence](bftfs_proto::client::How::Fenced).
 //! So does the next open, if the operation frees files.
 
@@ -30,13 +30,7 @@ pub(super) struct Timeouts {
 impl Timeouts {
     /// Notes the answer to a change.
     pub(super) fn note(&mut self, answer: &Answer, frees: bool) {
-        if let Err(
-            Failure::Deadline
-            | Failure::Refused
-            | Failure::ContentsUnavailable
-            | Failure::ContentsLost,
-        ) = answer
-        {
+        if let Err(Failure::Deadline | Failure::Refused | Failure::ContentsUnavailable) = answer {
             self.last += 1;
             if frees {
                 self.last_freeing = self.last;
