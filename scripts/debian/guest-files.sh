@@ -1,5 +1,5 @@
 # Checks of what depends on the kernel's version. Each ends at the first command that fails.
-# /srv/one and /srv/two have the default options, and /srv/pages has -o page_cache.
+# /srv/one and /srv/two have the default options, /srv/pages and /srv/others -o page_cache.
 # shellcheck shell=bash
 
 # shows EXPECTED COMMAND...: runs commands of xfs_io in one process, and compares the text that they
@@ -43,6 +43,45 @@ coherent() {
 synced() {
     shows aabbaaaa "open $1" "mmap -rw 0 8" "mwrite -S 98 2 2" "msync -s 0 8" \
         "open -r $2" "pread -qv 0 8"
+}
+
+# counts HOW DESCRIPTOR: on each of two mounts, fsx runs, and a program adds to a mapped counter
+# under such a lock of the counter (3) or of another file (4). The replica restarts meanwhile.
+counts() {
+    local counter=counter-$1 mount job jobs=() seed=0
+    printf A >"/srv/pages/$counter"
+    for mount in pages others; do
+        printf '%s\n' "open /srv/$mount/$counter" "open /srv/$mount/lock" "map 3 1" "add $2 $1 10" |
+            ./locker >"answers-$mount" &
+        jobs+=($!)
+        ./fsx -N 100 -S $((++seed)) -P . "/srv/$mount/fsx-$mount-$1" &
+        jobs+=($!)
+    done
+    while [[ $(<"/srv/two/$counter") == A ]]; do sleep 0.1; done
+    systemctl restart bftfs-node
+    for job in "${jobs[@]}"; do
+        wait "$job"
+    done
+    [[ $(cat answers-{pages,others} | paste -sd ' ') == "ok 3 ok 4 ok ok ok 3 ok 4 ok ok" ]]
+    # Twenty letters after A.
+    [[ $(<"/srv/two/$counter") == U ]]
+}
+
+# The mapping stays while the other mount changes the file.
+catches_up() {
+    coproc ./locker
+    printf '%s\n' "open $1" "map 3 8" "peek 0" >&"${COPROC[1]}"
+    local answer
+    for _ in 1 2 3; do read -r answer <&"${COPROC[0]}"; done
+    [[ $answer == "ok a" ]]
+    printf b | dd of="$2" conv=notrunc status=none
+    until [[ $answer == "ok b" ]]; do
+        sleep 0.1
+        echo "peek 0" >&"${COPROC[1]}"
+        read -r answer <&"${COPROC[0]}"
+    done
+    kill "$COPROC_PID"
+    wait || true
 }
 
 sqlite_counts() {
