@@ -20,7 +20,6 @@ mod locks;
 mod page_cache;
 mod read_replies;
 mod refresh;
-mod relatives;
 mod replies;
 mod revalidation;
 mod submounts;
@@ -55,13 +54,11 @@ const WRITE_BYTES_MAX: u32 = 1 << 20;
 /// The most read-ahead and asynchronous direct requests that the kernel sends at a time.
 const BACKGROUND_MAX: u16 = 64;
 /// Requested if the kernel has them, beside those of fuser such as `FUSE_ASYNC_DIO`.
-const CAPABILITIES: [InitFlags; 9] = [
+const CAPABILITIES: [InitFlags; 8] = [
     // open(O_TRUNC) is one request.
     InitFlags::FUSE_ATOMIC_O_TRUNC,
     // Lookups and listings in one directory run in parallel.
     InitFlags::FUSE_PARALLEL_DIROPS,
-    // sendfile(2) and mappings read a file again when the kernel learns that it changed.
-    InitFlags::FUSE_AUTO_INVAL_DATA,
     // The replicas clear set-user-ID bits; the kernel need not check for them before each write.
     InitFlags::FUSE_HANDLE_KILLPRIV_V2,
     // The replicas apply the umask: a default ACL of the directory overrides it.
@@ -128,7 +125,10 @@ impl Fuse {
 /// Negotiates capabilities and limits with the kernel.
 fn configure(config: &mut KernelConfig, policy: Policy) {
     let acl = policy.kernel_checks.then_some(InitFlags::FUSE_POSIX_ACL);
-    for capability in CAPABILITIES.into_iter().chain(acl) {
+    // Each read from the page cache then asks for the attributes. But the kernel also drops all
+    // pages at each new mtime, even if a mapping has caused it, and that loses reads into them.
+    let asks = policy.page_cache.then_some(InitFlags::FUSE_AUTO_INVAL_DATA);
+    for capability in CAPABILITIES.into_iter().chain(acl).chain(asks) {
         if let Err(missing) = config.add_capabilities(capability) {
             debug!("this kernel has no {missing:?}");
         }

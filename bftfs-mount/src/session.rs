@@ -12,9 +12,9 @@
 pub(crate) mod completion;
 pub(crate) mod mapped;
 pub(crate) mod pages;
-pub(crate) mod reads;
 pub(crate) mod refresh;
 pub(crate) mod timer;
+pub(crate) mod transfers;
 pub(crate) mod wire;
 
 mod drain;

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use bftfs_dev::{MountGuard, MountMode};
-use rustix::fs::{copy_file_range, sendfile};
+use rustix::fs::{AtFlags, StatxFlags, copy_file_range, sendfile, statx};
 use rustix::io::{ReadWriteFlags, pwritev2};
 
 use crate::admin::admin;
@@ -177,21 +177,85 @@ fn delegate(mount: &MountGuard, directory: &str) -> Result<()> {
     })
 }
 
+/// The size that the kernel has, which it does not ask for.
+fn kernel_size(file: &File) -> Result<u64> {
+    let how = AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC;
+    Ok(statx(file, "", how, StatxFlags::SIZE)?.stx_size)
+}
+
 #[test]
-fn idle_files_end_no_delegation_even_while_another_process_locks() {
+fn without_a_lock_the_size_of_an_open_file_follows_the_holder_of_its_delegation() {
     with_cluster(4, |lab| {
         let [a, b] = two(lab)?;
         fs::create_dir(at(&b, "d"))?;
         fs::write(at(&b, "d/f"), "old")?;
-        let mut idle = mapper(&a, "d/f", "d/g")?;
-        ensure!(idle.ask("peek 0") == "ok o");
-        let mut busy = Locker::with(&at(&a, "lock"));
+        let (ours, theirs) = (File::open(at(&a, "d/f"))?, open(&at(&b, "d/f"))?);
+        for size in [9, 2] {
+            delegate(&b, "d")?;
+            theirs.set_len(size)?;
+            until("the kernel has the size", || Ok(kernel_size(&ours)? == size))?;
+        }
+        drop(ours);
         delegate(&b, "d")?;
-        open(&at(&b, "d/f"))?.write_all_at(b"new", 0)?;
         sleep(TICKS);
-        ensure!(busy.ask("count 3 flock 3") == "ok");
-        ensure!(delegations(&b)? == 1);
-        until("the mapping is new", || Ok(idle.ask("peek 0") == "ok n"))
+        ensure!(delegations(&b)? == 1, "a file that was closed ends a delegation");
+        Ok(())
+    });
+}
+
+/// As fsx does for one program. Each turn has a lock, and each kind of lock meets an outage.
+#[test]
+fn programs_on_two_mounts_that_take_turns_with_a_file_always_know_its_bytes() {
+    const SIZE_MAX: usize = 5 * 4096;
+    const TURNS: usize = 10;
+    with_cluster(4, |lab| {
+        let (mounts, mut random) = (two(lab)?, fastrand::Rng::with_seed(1));
+        let mut known = vec![0; SIZE_MAX / 2];
+        fs::write(at(&mounts[0], "f"), &known)?;
+        let mut programs = [mapper(&mounts[0], "f", "lock")?, mapper(&mounts[1], "f", "lock")?];
+        ensure!(programs.each_mut().map(|it| it.ask(&format!("map 3 {SIZE_MAX}"))) == ["ok"; 2]);
+        for (how, turn) in LOCKS.into_iter().flat_map(|how| (0..TURNS).map(move |it| (how, it))) {
+            let (program, descriptor) = (&mut programs[turn % 2], 3 + turn / 2 % 2);
+            let [lock, unlock] = match how {
+                "flock" => [2, 8].map(|what| format!("flock {descriptor} {what}")),
+                _ => ["w", "u"].map(|what| format!("{how} {descriptor} {what} 0 0")),
+            };
+            ensure!(program.ask(&lock) == "ok");
+            for _ in 0..16 {
+                // Few places, so that a program soon looks where the other has stored.
+                let place = random.usize(..known.len().div_ceil(2000)) * 2000;
+                let (size, letter) = (random.usize(1..SIZE_MAX - 100), random.alphabetic());
+                let (order, expected) = match random.u8(..12) {
+                    0 => {
+                        known.resize(size, 0);
+                        (format!("cut 3 {size}"), String::new())
+                    }
+                    1 => {
+                        known.resize(known.len().max(size + 100), 0);
+                        known[size..size + 100].fill(0);
+                        (format!("aio-write 3 {size} 100"), String::new())
+                    }
+                    // It leaves zeros at the start of the buffer, for the next write.
+                    2 => (format!("aio-read 3 1 {SIZE_MAX}"), (known.len() - 1).to_string()),
+                    3..7 => {
+                        known[place] = letter as u8;
+                        (format!("poke {place} {letter}"), String::new())
+                    }
+                    _ => (format!("peek {place}"), char::from(known[place]).to_string()),
+                };
+                let (answer, expected) = (program.ask(&order), format!("ok {expected}"));
+                let is_right = answer.trim_end() == expected.trim_end_matches([' ', '\0']);
+                ensure!(is_right, "{how}, turn {turn}, {order}: {answer:?}, not {expected:?}");
+            }
+            let stopped: &[u32] = if turn == TURNS / 2 { &[2, 3] } else { &[] };
+            stopped.iter().try_for_each(|id| lab.cluster.kill(*id))?;
+            program.tell(&unlock);
+            stopped.first().inspect(|_| sleep(TICKS));
+            stopped.iter().try_for_each(|id| lab.cluster.restart(*id))?;
+            ensure!(program.answer() == "ok");
+        }
+        ensure!(fs::read(at(&mounts[0], "f"))? == known);
+        Ok(())
     });
 }
 

@@ -47,11 +47,12 @@ impl Volume {
         let (ino, (offset, length)) = (file.ino, range);
         let read = FileCall::Read { open: file.open, offset, length, touch };
         let volume = how.is_for_pages.then(|| self.clone());
-        volume.iter().for_each(|volume| volume.mapped().fills_pages(ino));
+        let fill = volume.as_ref().and_then(|volume| volume.mapped().fills_pages(ino));
         self.session().start(read, call, move |call, answer: Result<Bytes, Error>| {
             if let (Some(volume), Ok(data)) = (volume, &answer) {
                 volume.mapped().hold_pages(ino, (offset, length as usize), data, true);
             }
+            drop(fill);
             call.finish(answer);
         });
     }
@@ -117,12 +118,14 @@ impl Volume {
             |Changes { runs, data }| Operation::WriteBack { ino, offset, runs, data: data.into() };
         let changes = pages::changes(&runs, data, write_bytes_max(&file.who));
         let parts: Vec<_> = changes.into_iter().map(part).collect();
+        let transfer = files.refresh(ino).map(|file| file.transfers.begin());
         // At once, because a call that the kernel makes meanwhile may change the pages again.
         files.hold_pages(ino, (offset, length), data, false);
         files.with_pages(ino, |pages| pages.writes_back(offset, &runs));
         let volume = self.clone();
         let change = FileCall::Change { open: file.open, parts, synced: false };
         self.session().start(change, call, move |call, answer: Result<Response, Error>| {
+            drop(transfer);
             let count = u32::try_from(length).expect("a request of the kernel");
             let changed: usize = runs.iter().map(|(start, end)| end - start).sum();
             let answer = answer.and_then(|response| match response {
@@ -166,7 +169,7 @@ impl Volume {
             return false;
         };
         let files = self.mapped();
-        files.fills_pages(file.ino);
+        let _fill = files.fills_pages(file.ino);
         files.with_pages(file.ino, |pages| pages.overwrite(offset, data));
         // The kernel keeps those that were written whole, without reading them.
         if let Some((at, whole)) = pages::whole(offset, data) {

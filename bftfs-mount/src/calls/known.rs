@@ -12,6 +12,7 @@
 //! A removed directory exists while it is open or a working directory. The replicas do not keep it,
 //! so the mount remembers its attributes until the kernel forgets it.
 
+mod files;
 mod mounts;
 
 use std::collections::HashMap;
@@ -21,6 +22,7 @@ use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::Volume;
+use files::Files;
 use mounts::Left;
 pub(crate) use mounts::Stake;
 
@@ -60,6 +62,7 @@ struct Table {
     places: HashMap<Place, Node>,
     /// The nodes through which each directory is open, the latest last.
     open: HashMap<Ino, Vec<Node>>,
+    files: Files,
     left: HashMap<Place, Left>,
     /// The place whose lookup was last refused for the sake of mounts.
     refused: Option<Place>,
@@ -154,6 +157,7 @@ impl Known {
         let (mut table, ino) = (self.table.lock(), attributes.ino);
         if attributes.kind != FileType::Directory {
             table.places.remove(&place);
+            table.files.found(ino, Some(place));
             return Node(ino.0);
         }
         let node = match &place.1[..] {
@@ -170,9 +174,23 @@ impl Known {
         };
         table.count(node, attributes);
         if !matches!(&place.1[..], b"." | b"..") {
+            table.files.put(place.clone(), None);
             table.put(node, Some(place));
         }
         node
+    }
+
+    /// The kernel is about to be told of a regular file that it has made.
+    pub(crate) fn created(&self, ino: Ino, place: Option<Place>) {
+        self.table.lock().files.found(ino, place);
+    }
+
+    /// The kernel is about to move or exchange whatever other files than directories it has there.
+    pub(crate) fn renamed(&self, from: &Place, to: &Place, exchanges: bool) {
+        let files = &mut self.table.lock().files;
+        let moved = files.put(from.clone(), None);
+        let replaced = files.put(to.clone(), moved);
+        files.put(from.clone(), replaced.filter(|_| exchanges));
     }
 
     /// The kernel is about to be told the attributes of a file that it knows.
@@ -219,7 +237,7 @@ impl Known {
     /// The kernel forgets so many answers with this node.
     pub(crate) fn forget(&self, node: Node, answers: u64) {
         let mut table = self.table.lock();
-        let Some(told) = table.told(node) else { return };
+        let Some(told) = table.told(node) else { return table.files.forget(node.ino(), answers) };
         told.answers = told.answers.saturating_sub(answers);
         if told.answers > 0 {
             return;

@@ -18,6 +18,7 @@ use fuser::{
 use super::asked::Asked;
 use super::indexes::is_index;
 use super::page_cache::PageCache;
+use super::refresh::{VISITOR, open_visited};
 use super::replies::{self, number, place, process};
 use super::{Fuse, configure, convert};
 use crate::calls::{Listing, Node, OpenHow};
@@ -43,6 +44,9 @@ impl Filesystem for Fuse {
     }
 
     fn lookup(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+        if let Some(visit) = self.visit_to(request, parent, name) {
+            return self.find_visited(&visit, reply);
+        }
         let request = &Asked::named(request, parent, name);
         let (kernel, volume) = (self.kernel.clone(), self.volume.clone());
         let indexes = is_index(name.as_bytes()).then(|| self.indexes.clone());
@@ -76,6 +80,9 @@ impl Filesystem for Fuse {
     }
 
     fn getattr(&self, request: &Request, ino: INodeNo, of: Option<FileHandle>, reply: ReplyAttr) {
+        if let Some(visit) = self.visit_of(request, ino) {
+            return self.stat_visited(&visit, reply);
+        }
         let request = &Asked::of(request, ino, of);
         let call = |asked| self.stating(ino, self.attr(request, Kind::Getattr, asked, reply));
         // A read from the page cache asks for nothing else.
@@ -126,12 +133,7 @@ impl Filesystem for Fuse {
         // Pages that a mapping changed before must be written first, or they would undo this. The
         // kernel writes nothing back while it truncates a file.
         if size.is_none() && self.volume.is_mapped(ino.0) {
-            let reads = self.volume.mapped().reads.clone();
-            self.kernel.aside(move |kernel| {
-                reads.wait();
-                kernel.drop_now(ino, (0, 0));
-                set(call);
-            });
+            self.after_drop(ino, move || set(call));
         } else if is_by_name {
             self.set_by_name(who, ino, call, set);
         } else {
@@ -240,6 +242,9 @@ impl Filesystem for Fuse {
     }
 
     fn open(&self, request: &Request, ino: INodeNo, flags: OpenFlags, _: bool, reply: ReplyOpen) {
+        if self.visit_of(request, ino).is_some() {
+            return open_visited(reply);
+        }
         let request = &Asked::of(request, ino, None);
         let how = self.page_cache.open(self.indexes.contains(Ino(ino.0)), flags);
         let keeps_pages = !how.truncate && self.volume.is_mapped(ino.0);
@@ -329,16 +334,10 @@ impl Filesystem for Fuse {
         owner: LockOwner,
         reply: ReplyEmpty,
     ) {
-        let request = &Asked::of(request, ino, Some(handle));
-        // At the end, locks cover the last pages until the session is closed.
-        let call = self.closing(ino, handle, self.empty(request, Kind::Flush, reply));
-        if !self.kernel.last_pages.is_ending() {
-            self.volume.session().drain.note_thread();
-            call.delay_exit();
-            let volume = self.volume.clone();
-            let flush = move || volume.flush(ino.0, handle.0, owner.0, call);
-            self.before_flush(ino, owner.0, flush);
+        if handle == VISITOR {
+            return reply.ok();
         }
+        self.flush_file(&Asked::of(request, ino, Some(handle)), (ino, handle), owner.0, reply);
     }
 
     fn getlk(
@@ -358,7 +357,7 @@ impl Filesystem for Fuse {
             Err(errno) => reply.error(errno),
         });
         let (volume, lock) = (self.volume.clone(), convert::lock(owner, (start, end), kind, 0));
-        self.unlocks.after_closes(move || volume.get_lock(handle.0, lock, call));
+        self.after_unlocks(ino, move || volume.get_lock(handle.0, lock, call));
     }
 
     fn setlk(
@@ -405,6 +404,9 @@ impl Filesystem for Fuse {
         _flush: bool,
         reply: ReplyEmpty,
     ) {
+        if handle == VISITOR {
+            return reply.ok();
+        }
         let request = &Asked::of(request, ino, Some(handle));
         self.release_file(ino, handle);
         self.empty(request, Kind::Release, reply).finish(Ok(()));
@@ -418,6 +420,9 @@ impl Filesystem for Fuse {
         _data_only: bool,
         reply: ReplyEmpty,
     ) {
+        if handle == VISITOR {
+            return reply.ok();
+        }
         let request = &Asked::of(request, ino, Some(handle));
         self.volume.fsync(handle.0, self.empty(request, Kind::Fsync, reply));
     }

@@ -20,6 +20,8 @@ const UNDO_PATIENCE: Duration = Duration::from_millis(100);
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Kernel {
     mount: Arc<OnceLock<(PathBuf, Notifier)>>,
+    /// Its device in the table of mounts.
+    device: Arc<OnceLock<String>>,
     sentinel: Arc<OnceLock<Sentinel>>,
     pub(crate) last_pages: LastPages,
 }
@@ -27,10 +29,9 @@ pub(crate) struct Kernel {
 impl Kernel {
     /// The file system is mounted on `point`.
     pub(crate) fn mounted(&self, point: &Path, notifier: Notifier) {
-        if let Some(sentinel) =
-            mount_table::find(point).ok().and_then(|it| Sentinel::of(&it.device))
-        {
-            let _first = self.sentinel.set(sentinel);
+        if let Ok(entry) = mount_table::find(point) {
+            let _first = Sentinel::of(&entry.device).map(|sentinel| self.sentinel.set(sentinel));
+            let _first = self.device.set(entry.device);
         }
         let _first = self.mount.set((point.to_owned(), notifier));
     }
@@ -112,14 +113,19 @@ impl Kernel {
 
     /// Has the kernel drop the attributes of a file, and ignore those of replies that are under
     /// way. That waits for no call. At the end it could wait for an unmount, which waits for the
-    /// last write-back.
-    pub(super) fn expire(&self, node: INodeNo) {
-        if !self.last_pages.is_ending()
-            && let Some((_, notifier)) = self.mount.get()
-            && let Err(error) = notifier.inval_inode(node, -1, 0)
-        {
+    /// last write-back. Returns whether it is done.
+    pub(super) fn expire(&self, node: INodeNo) -> bool {
+        let mount = self.mount.get().filter(|_| !self.last_pages.is_ending());
+        let sent = mount.map(|(_, notifier)| notifier.inval_inode(node, -1, 0));
+        if let Some(Err(error)) = &sent {
             warn!("inode {node:?}: stat may show old attributes for the time of actimeo: {error}");
         }
+        sent.is_some_and(|sent| sent.is_ok())
+    }
+
+    /// Whether an entry of the table of mounts is known to be of another file system.
+    pub(super) fn is_foreign(&self, entry: &mount_table::Entry) -> bool {
+        self.device.get().is_some_and(|own| *own != entry.device)
     }
 
     /// Where the file system is mounted.

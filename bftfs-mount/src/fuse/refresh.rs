@@ -8,9 +8,12 @@
 //! which the kernel neither locks a page nor holds write-backs up. No recall waits either.
 
 mod check;
+mod stale_pages;
+mod visits;
 
 use std::cell::LazyCell;
 use std::collections::HashSet;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,15 +26,24 @@ use fuser::INodeNo;
 use super::{Fuse, Kernel};
 use crate::calls::{OpenHow, Requester, Volume};
 use crate::mount_table;
-use crate::session::refresh::{Demand, Refresh, Waiter};
+use crate::session::refresh::{Refresh, Waiter};
 use crate::session::{Completion, Error};
+
+use visits::Visits;
+pub(super) use visits::{VISITOR, open_visited};
 
 /// The time between two ticks. A check may be put off once, and takes some round trips.
 const TICK: Duration = Duration::from_millis(400);
-/// The time that a request may take from the kernel to the mount.
-const TRANSIT: Duration = Duration::from_millis(50);
-/// The most checks that one tick begins. Without a cache, every open file needs one.
-const CHECKS_MAX: usize = 256;
+/// The most checks that begin together. Without a cache every open file needs one, so a tick then
+/// begins no more.
+const BURST_CHECKS_MAX: usize = 256;
+/// The bursts of a tick on a mount with a cache.
+const BURSTS_MAX: u32 = 16;
+/// How long a read may take that a drop waits for. A tick has only [`TICK`] to spare. The read may
+/// be of any file, and wait for a mount that has died.
+const READ_PATIENCE: Duration = Duration::from_secs(10);
+/// All bytes of a file, for the kernel.
+const ALL: Range<u64> = 0..0;
 /// A process with more descriptors counts as one that has all files open.
 const DESCRIPTORS_MAX: usize = 256;
 
@@ -40,12 +52,14 @@ const DESCRIPTORS_MAX: usize = 256;
 pub(super) struct Refresher {
     volume: Volume,
     kernel: Kernel,
+    visits: Visits,
     is_stopped: AtomicBool,
 }
 
 impl Refresher {
     pub(super) fn start(volume: Volume, kernel: Kernel) -> Arc<Self> {
-        let refresher = Arc::new(Self { volume, kernel, is_stopped: false.into() });
+        let (visits, is_stopped) = Default::default();
+        let refresher = Arc::new(Self { volume, kernel, visits, is_stopped });
         refresher.tick();
         refresher
     }
@@ -65,8 +79,33 @@ impl Refresher {
             let state = file.lock();
             (!state.has_pages, state.checked)
         });
-        files.into_iter().take(CHECKS_MAX).for_each(|file| self.check(file, Demand::default()));
-        self.volume.session().timer.later(self, TICK, Self::tick);
+        let timer = &self.volume.session().timer;
+        let bursts = if self.volume.policy().caches { BURSTS_MAX } else { 1 };
+        for (number, burst) in (0..bursts).zip(files.chunks(BURST_CHECKS_MAX).map(<[_]>::to_vec)) {
+            timer.later(self, TICK / BURSTS_MAX * number, |this| {
+                burst.into_iter().for_each(|file| this.check(file, Vec::new()));
+            });
+        }
+        timer.later(self, TICK, Self::tick);
+    }
+
+    /// Has the kernel write back and drop these bytes of a file. Returns whether it has. It blocks
+    /// while pages are locked, and for reads that may go into them.
+    fn drop_pages(
+        &self,
+        file: &Refresh,
+        ranges: impl IntoIterator<Item = Range<u64>>,
+        patience: Duration,
+    ) -> bool {
+        let mut ranges = ranges.into_iter().peekable();
+        if ranges.peek().is_some() && self.volume.mapped().is_mapped(file.ino) {
+            self.volume.mapped().reads.wait_for_pause(patience);
+        }
+        ranges.all(|Range { start, end }| {
+            let _notifying = file.notifying();
+            let bytes = (start.cast_signed(), end.saturating_sub(start).cast_signed());
+            self.kernel.drop_now(INodeNo(file.ino.0), bytes)
+        })
     }
 
     /// Those of these files that another mount may have changed since their last check.
@@ -98,17 +137,16 @@ impl Refresher {
     ) {
         let waiter = Waiter::new(Completion::new(move |_| call.finish(result)));
         if let Some(file) = self.doubtful(vec![file]).pop() {
-            self.check(file, Demand { waiters: vec![waiter], insists: true });
+            self.check(file, vec![waiter]);
         }
     }
 
     /// Finishes the `call` of a process that has got a lock, when the files that this may guard are
-    /// current: those with pages, and those that it has open. Only the latter are worth the end of
-    /// another mount's delegation.
+    /// current: those with pages, and those that it has open.
     fn grant(self: &Arc<Self>, locked: Ino, process: Requester, call: Completion<()>) {
         let all = self.volume.mapped().refreshes();
         let files = self.doubtful(all.clone());
-        if files.is_empty() && !all.iter().any(|file| file.lock().needs_stat) {
+        if files.is_empty() && !all.iter().any(|file| file.lock().untold_size.is_some()) {
             return call.finish(Ok(()));
         }
         if call.set_interruptible(false) {
@@ -116,13 +154,13 @@ impl Refresher {
         }
         let others: HashSet<_> = files.iter().map(|it| it.ino).filter(|it| *it != locked).collect();
         let this = Arc::clone(self);
-        let waiter = Waiter::new(Completion::new(move |_| this.stat(&all, process, call)));
+        let waiter =
+            Waiter::new(Completion::new(move |_| this.mend_sizes(all, Some(process), call)));
         let this = Arc::clone(self);
         let check = move |open: &HashSet<Ino>| {
             for file in files {
-                let insists = file.ino == locked || open.contains(&file.ino);
-                if insists || file.lock().may_have_pages() {
-                    this.check(file, Demand { waiters: vec![Arc::clone(&waiter)], insists });
+                if file.ino == locked || open.contains(&file.ino) || file.lock().may_have_pages() {
+                    this.check(file, vec![Arc::clone(&waiter)]);
                 }
             }
         };
@@ -131,24 +169,31 @@ impl Refresher {
         }
         self.kernel.aside(move |kernel| {
             let open = descriptors(kernel, &others, process);
-            let open = open.map(|open| open.into_iter().map(|(ino, _)| ino).collect());
-            check(&open.unwrap_or(others));
+            check(&open.map_or(others, |open| open.into_iter().map(|(ino, _)| ino).collect()));
         });
     }
 
-    /// Finishes `call` when the kernel knows the size of the files of a process that need a stat,
-    /// such as those that have shrunk. Only that process's descriptor is sure to lead to the file.
-    fn stat(&self, files: &[Arc<Refresh>], process: Requester, call: Completion<()>) {
-        let unsure: HashSet<_> =
-            files.iter().filter(|it| it.lock().needs_stat).map(|it| it.ino).collect();
-        if unsure.is_empty() || self.kernel.last_pages.is_ending() {
-            return call.finish(Ok(()));
-        }
+    /// Finishes `call` when the kernel has the sizes that checks have found for these files. If the
+    /// mount point is covered, only the descriptors of a process lead to them.
+    fn mend_sizes(
+        self: Arc<Self>,
+        mut files: Vec<Arc<Refresh>>,
+        process: Option<Requester>,
+        call: Completion<()>,
+    ) {
         let waiter = Waiter::new(call);
-        self.kernel.aside(move |kernel| {
-            for (_, descriptor) in descriptors(kernel, &unsure, process).unwrap_or_default() {
-                kernel.post_sentinel();
-                let _seen = fs::metadata(descriptor);
+        files.retain(|file| file.lock().untold_size.is_some());
+        if files.is_empty() || self.kernel.last_pages.is_ending() {
+            return;
+        }
+        self.kernel.clone().aside(move |kernel| {
+            files.retain(|file| self.mend_size(file).is_err());
+            let rest: HashSet<_> = files.iter().map(|file| file.ino).collect();
+            let process = process.filter(|_| !rest.is_empty());
+            for (_, path) in
+                process.and_then(|it| descriptors(kernel, &rest, it)).unwrap_or_default()
+            {
+                let _seen = fs::metadata(path);
             }
             drop(waiter);
         });
@@ -165,10 +210,7 @@ fn descriptors(
     let (mut open, folder) = (Vec::new(), PathBuf::from(format!("/proc/{}", process.pid)));
     let mounts = LazyCell::new(|| mount_table::entries().unwrap_or_default());
     // A mount of another namespace may be this one.
-    let is_foreign = |id| {
-        let own = kernel.point().and_then(|point| mount_table::topmost(&mounts, point));
-        own.is_some_and(|own| mounts.iter().any(|it| it.id == id && it.device != own.device))
-    };
+    let is_foreign = |id| mounts.iter().any(|it| it.id == id && kernel.is_foreign(it));
     for (count, entry) in fs::read_dir(folder.join("fdinfo")).ok()?.enumerate() {
         let entry = entry.ok().filter(|_| count < DESCRIPTORS_MAX)?;
         let text = match fs::read(entry.path()) {
@@ -226,29 +268,34 @@ impl Fuse {
             // A last close in between has made the mount forget these pages.
             if !before.is_some_and(|before| Arc::ptr_eq(&before, &file)) {
                 let mut state = file.lock();
-                (state.has_pages, state.seen, state.watch) = (true, None, None);
+                (state.has_pages, state.has_unknown_pages) = (true, true);
+                (state.seen, state.watch) = (None, None);
             }
             refresher.finish_after_check(file, call, result);
         })
     }
 
-    /// A call for attributes. The kernel drops all pages if these show a change.
+    /// A call for attributes. The kernel drops all pages if these have a new size.
     pub(super) fn sparing_reads(&self, call: Completion<Attributes>) -> Completion<Attributes> {
-        if !self.volume.mapped().reads.are_under_way() {
+        if !self.volume.mapped().is_exposed() {
             return call;
         }
         let (volume, kernel) = (self.volume.clone(), self.kernel.clone());
         call.then(move |call, result| match result {
-            Ok(found) if volume.mapped().is_news(&found) => kernel.aside(move |_| {
-                volume.mapped().reads.wait();
-                call.finish(result);
-            }),
+            Ok(found)
+                if volume.mapped().reads.are_under_way() && volume.mapped().is_news(&found) =>
+            {
+                kernel.aside(move |_| {
+                    volume.mapped().reads.wait_for_pause(READ_PATIENCE);
+                    call.finish(result);
+                })
+            }
             _ => call.finish(result),
         })
     }
 
-    /// The same for a GETATTR. The kernel ignores its reply if a notification comes in between, so
-    /// a check then tells it the news. No check can tell it of a smaller size.
+    /// The same for a GETATTR. A check tells the kernel the news if its pages are old, or if it
+    /// ignores the reply because a notification has come in between. No check lowers its size.
     pub(super) fn stating(
         &self,
         node: INodeNo,
@@ -258,18 +305,29 @@ impl Fuse {
         let (refresher, asked) = (Arc::clone(&self.refresher), Instant::now());
         self.volume.follow_kernel(node.0, |pages| pages.size.asked = Some(asked));
         self.sparing_reads(call).then(move |call, result| {
-            let mut state = file.lock();
-            let is_crossed =
-                state.is_notifying || state.notified.is_some_and(|it| asked < it + TRANSIT);
-            state.needs_stat &= is_crossed || result.is_err();
-            drop(state);
-            let floor = is_crossed.then(|| refresher.volume.mapped().size(&file)).flatten();
-            if result.is_ok_and(|now| floor.is_some_and(|size| size.floor <= now.size)) {
+            let known = refresher.volume.mapped().size(&file);
+            let needs_check = known.zip(result.ok()).is_some_and(|(known, now)| {
+                let state = file.lock();
+                state.has_crossed(asked) && known.floor <= now.size
+                    || state.has_pages_before(Some(&now)) && known.likely() == now.size
+            });
+            if needs_check {
                 refresher.finish_after_check(file, call, result);
             } else {
                 call.finish(result);
             }
         })
+    }
+
+    /// Has the kernel write back and drop the pages of an open file, then calls `next`. It is for
+    /// requests during which the kernel has the file locked, so that no visit can do it.
+    pub(super) fn after_drop(&self, node: INodeNo, next: impl FnOnce() + Send + 'static) {
+        let (refresher, file) =
+            (Arc::clone(&self.refresher), self.volume.mapped().refresh(Ino(node.0)));
+        self.kernel.aside(move |_| {
+            file.inspect(|file| _ = refresher.drop_pages(file, [ALL], READ_PATIENCE));
+            next();
+        });
     }
 
     /// The kernel fills pages. It drops the oldest if the mount cannot remember more.
@@ -283,13 +341,15 @@ impl Fuse {
             }
         }
 
-        let Some(oldest) = self.volume.mapped().evict() else { return };
+        let Some(mut oldest) = self.volume.mapped().evict() else { return };
         let mut eviction = Eviction(self.volume.clone(), false);
-        self.kernel.aside(move |kernel| {
-            eviction.0.mapped().reads.wait();
-            eviction.1 = oldest.into_iter().all(|(ino, bytes)| {
-                let bytes = (bytes.start.cast_signed(), (bytes.end - bytes.start).cast_signed());
-                kernel.drop_now(INodeNo(ino.0), bytes)
+        let refresher = Arc::clone(&self.refresher);
+        self.kernel.aside(move |_| {
+            oldest.sort_unstable_by_key(|(ino, _)| *ino);
+            eviction.1 = oldest.chunk_by(|one, next| one.0 == next.0).all(|chunks| {
+                let ranges = chunks.iter().map(|(_, bytes)| bytes.clone());
+                let file = refresher.volume.mapped().refresh(chunks[0].0);
+                file.is_none_or(|file| refresher.drop_pages(&file, ranges, READ_PATIENCE))
             });
             drop(eviction);
         });

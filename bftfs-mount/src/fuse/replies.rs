@@ -145,6 +145,7 @@ impl Fuse {
         self.call(request, Kind::Rename, move |result| match result {
             Ok(()) => {
                 moves.into_iter().flatten().for_each(|(node, to)| volume.known().moved(node, to));
+                volume.known().renamed(&from, &to, exchanges);
                 volume.attribute_cache().renamed(&from, &to, exchanges);
                 if let Some(mut paths) = volume.paths() {
                     paths.renamed(&from, &to, exchanges);
@@ -218,6 +219,7 @@ impl Fuse {
                     paths.found(made.ino, place.as_ref());
                 }
                 let (name, rest) = volume.attribute_cache().created(place.as_ref(), &made, asked);
+                volume.known().created(made.ino, place);
                 let (made, flags) =
                     (convert::attributes(&volume.ids().shown(&made)), page_cache::flags(how));
                 reply.created_with_ttls(&rest, &name, &made, GENERATION, FileHandle(handle), flags);

@@ -195,7 +195,7 @@ impl Fuse {
                 call.finish(Err(Error::STALE));
             }
             Ok(found) => {
-                volume.attribute_cache().opened(&found, asked, || kernel.expire(node));
+                volume.attribute_cache().opened(&found, asked, || _ = kernel.expire(node));
                 next(call);
             }
             Err(error) => call.finish(Err(error)),
@@ -261,7 +261,7 @@ impl Fuse {
                 volume.release(handle);
                 return Err(Error::STALE);
             } else {
-                cache.opened(&found, asked, || kernel.expire(node));
+                cache.opened(&found, asked, || _ = kernel.expire(node));
             }
             Ok((found, handle))
         });

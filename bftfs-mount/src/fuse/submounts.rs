@@ -4,6 +4,9 @@
 //! everything below that name. So it does after any error, except ENOMEM and EINTR, which it only
 //! passes on. So a name with mounts below it gives ENOMEM, until a lookup has found their directory
 //! under its new name. The kernel then moves them there.
+//!
+//! It moves only directories (`d_splice_alias`). So any other file with a mount on it keeps its
+//! former name as well.
 
 use std::path::{Path, PathBuf};
 use std::time::Instant;
@@ -37,7 +40,7 @@ impl Kernel {
 }
 
 impl Fuse {
-    /// A lookup that may find that another mount has renamed a directory.
+    /// A lookup that may find that another mount has renamed a file.
     pub(super) fn keeping_mounts(
         &self,
         who: Requester,
@@ -64,13 +67,29 @@ impl Fuse {
             match stake {
                 Stake::Nothing => pass(call),
                 Stake::Moving => call.finish(Err(Error::NOMEM)),
+                Stake::File(file) => keep_if_it_exists(&volume, who, file, call, pass),
                 Stake::Mounts(all) => refuse_if_any_exists(&volume, (who, place), all, call, pass),
             }
         })
     }
 }
 
-/// Mounts on removed directories are unmounted, as after a removal in another mount namespace.
+/// Mounts on removed files are unmounted, as after a removal in another mount namespace.
+fn is_removed(found: &Result<Attributes, Error>) -> bool {
+    matches!(found, Ok(Attributes { nlink: 0, .. }) | Err(Error::STALE | Error::IO))
+}
+
+fn keep_if_it_exists(
+    volume: &Volume,
+    who: Requester,
+    file: Ino,
+    call: Completion<Attributes>,
+    pass: impl FnOnce(Completion<Attributes>) + Send + 'static,
+) {
+    let judge = move |found| if is_removed(&found) { pass(call) } else { call.finish(found) };
+    volume.getattr(who, file.0, Completion::new(judge));
+}
+
 fn refuse_if_any_exists(
     volume: &Volume,
     (who, place): (Requester, Place),
@@ -80,19 +99,17 @@ fn refuse_if_any_exists(
 ) {
     let Some(directory) = directories.pop() else { return pass(call) };
     let keeper = volume.clone();
-    let judge = Completion::new(move |found: Result<Attributes, Error>| match found {
-        Ok(Attributes { nlink: 0, .. }) | Err(Error::STALE | Error::IO) => {
-            refuse_if_any_exists(&keeper, (who, place), directories, call, pass);
+    let judge = Completion::new(move |found| {
+        if is_removed(&found) {
+            return refuse_if_any_exists(&keeper, (who, place), directories, call, pass);
         }
-        _ => {
-            if let Some(path) = keeper.known().first_refusal(&place) {
-                warn!(
-                    "another mount has renamed {path:?}, and file systems are mounted below it. \
-                     That name gives ENOMEM until they have moved: use their new path once"
-                );
-            }
-            call.finish(Err(Error::NOMEM));
+        if let Some(path) = keeper.known().first_refusal(&place) {
+            warn!(
+                "another mount has renamed {path:?}, and file systems are mounted below it. \
+                 That name gives ENOMEM until they have moved: use their new path once"
+            );
         }
+        call.finish(Err(Error::NOMEM));
     });
     volume.getattr(who, directory.0, judge);
 }

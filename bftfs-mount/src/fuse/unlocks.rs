@@ -1,72 +1,75 @@
 //! Writes back shared mappings before an exclusive lock ends (decision 0066).
 //!
-//! On a local disk, the next holder sees what was stored under a lock without an msync. The kernel
-//! writes pages back for the mount only by dropping them, so those of unrelated processes stay.
+//! On a local disk, the next holder sees what was stored under a lock without an msync. No later
+//! call about the locks of that file overtakes the write-back.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
+use std::mem;
 use std::sync::Arc;
 
-use bftfs_fs::{Ino, Lock, LockKind};
+use bftfs_fs::{Ino, Lock, LockClass, LockKind};
 use fuser::{FileHandle, INodeNo};
 use parking_lot::Mutex;
 
 use super::Fuse;
-use super::relatives::Lineage;
+use super::refresh::Refresher;
 use crate::calls::Volume;
 use crate::session::Completion;
 use crate::session::timer::Action;
 
 /// See the module. Clones share everything.
 #[derive(Clone, Default)]
-pub(super) struct Unlocks(Arc<Mutex<State>>);
+pub(super) struct Unlocks(Arc<Mutex<HashMap<INodeNo, Locked>>>);
 
 #[derive(Default)]
-struct State {
-    /// Those who may have an exclusive lock, by file.
-    holders: HashMap<INodeNo, Vec<Holder>>,
-    /// The closes that have returned, and whose locks wait for a write-back.
-    closes: usize,
-    /// The lock calls that must not overtake them.
-    queued: Vec<Action>,
+struct Locked {
+    /// Those who may have an exclusive lock.
+    holders: Vec<Holder>,
+    /// While a [`Worker`] runs: the calls that wait, and whether each needs a write-back.
+    queue: Option<Vec<(bool, Action)>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Holder {
     handle: FileHandle,
     owner: u64,
-    pid: u32,
+    /// A flock and an OFD lock have the same owner.
+    class: LockClass,
 }
 
 impl Unlocks {
-    /// The processes of some holders of a file. These are forgotten if their locks all `end`.
-    fn holders(&self, node: INodeNo, is_it: impl Fn(&Holder) -> bool, end: bool) -> Vec<u32> {
-        let state = &mut *self.0.lock();
-        let Some(holders) = state.holders.get_mut(&node) else { return Vec::new() };
-        let pids = holders.iter().filter(|it| is_it(it)).map(|it| it.pid).collect();
-        holders.retain(|it| !(end && is_it(it)));
-        if holders.is_empty() {
-            state.holders.remove(&node);
+    /// Uses the record of a file, which is kept only while it says something.
+    fn with<T>(&self, node: INodeNo, change: impl FnOnce(&mut Locked) -> T) -> T {
+        let files = &mut *self.0.lock();
+        let mut file = files.remove(&node).unwrap_or_default();
+        let result = change(&mut file);
+        if !file.holders.is_empty() || file.queue.is_some() {
+            files.insert(node, file);
         }
-        pids
-    }
-
-    /// Does something about locks once the earlier closes have released theirs.
-    pub(super) fn after_closes(&self, next: impl FnOnce() + Send + 'static) {
-        let mut state = self.0.lock();
-        if state.closes > 0 {
-            return state.queued.push(Box::new(next));
-        }
-        drop(state);
-        next();
+        result
     }
 }
 
-/// Does something when it is dropped: also if no thread can be started.
-struct Next(Option<Action>);
+/// Empties the queue of a file when it is dropped: also if no thread can be started.
+struct Worker {
+    unlocks: Unlocks,
+    node: INodeNo,
+    /// Set on a thread that may block.
+    writer: Option<Arc<Refresher>>,
+}
 
-impl Drop for Next {
+impl Drop for Worker {
     fn drop(&mut self) {
-        self.0.take().into_iter().for_each(|next| next());
+        let take = |file: &mut Locked| {
+            file.queue.take_if(|queue| queue.is_empty());
+            file.queue.as_mut().map(mem::take)
+        };
+        while let Some(calls) = self.unlocks.with(self.node, take) {
+            if let Some(writer) = self.writer.as_ref().filter(|_| calls.iter().any(|it| it.0)) {
+                writer.write_mappings();
+            }
+            calls.into_iter().for_each(|(_, next)| next());
+        }
     }
 }
 
@@ -80,97 +83,107 @@ impl Fuse {
     pub(super) fn holding(
         &self,
         (node, handle): (INodeNo, FileHandle),
-        lock: &Lock,
+        (lock, class): (&Lock, LockClass),
         call: Completion<()>,
     ) -> Completion<()> {
         if lock.kind != LockKind::Write || is_claimed(&self.volume, Ino(node.0)) {
             return call;
         }
-        let (unlocks, holder) =
-            (self.unlocks.clone(), Holder { handle, owner: lock.owner, pid: lock.pid });
+        let (unlocks, holder) = (self.unlocks.clone(), Holder { handle, owner: lock.owner, class });
         call.map(move |result| {
-            if result.is_ok() {
-                let state = &mut *unlocks.0.lock();
-                let holders = state.holders.entry(node).or_default();
-                holders.extend((!holders.contains(&holder)).then_some(holder));
-            }
+            unlocks.with(node, |Locked { holders, .. }| {
+                holders.extend((result.is_ok() && !holders.contains(&holder)).then_some(holder));
+            });
             result
         })
     }
 
-    /// Calls `set` when the thread `pid` may set this lock, which may weaken another.
+    /// Calls `next` after the earlier calls about the locks of a file.
+    pub(super) fn after_unlocks(&self, node: INodeNo, next: impl FnOnce() + Send + 'static) {
+        self.in_turn(node, |_| false, |_| false, next);
+    }
+
+    /// Calls `set` when this lock may be set, which may weaken another.
     pub(super) fn before_lock(
         &self,
-        (node, pid): (INodeNo, u32),
-        lock: &Lock,
+        node: INodeNo,
+        (lock, class): (&Lock, LockClass),
         set: impl FnOnce() + Send + 'static,
     ) {
         let is_whole = lock.start == 0 && lock.end >= i64::MAX.cast_unsigned();
-        let end = is_whole && lock.kind == LockKind::Unlock;
-        let is_weakened = |it: &Holder| lock.kind != LockKind::Write && it.owner == lock.owner;
-        let (pids, unlocks) = (self.unlocks.holders(node, is_weakened, end), self.unlocks.clone());
-        self.write_mappings(pids, Some(pid), move || unlocks.after_closes(set));
+        let weakens = |it: &Holder| {
+            (it.owner, it.class) == (lock.owner, class) && lock.kind != LockKind::Write
+        };
+        let ends = |it: &Holder| weakens(it) && is_whole && lock.kind == LockKind::Unlock;
+        self.in_turn(node, weakens, ends, set);
     }
 
-    /// Calls `flush` when the locks of an owner may end, which closes a descriptor.
+    /// Calls `flush` when an owner may close a descriptor. That ends its POSIX locks, and those of
+    /// the open file if it is the last.
     pub(super) fn before_flush(
         &self,
-        node: INodeNo,
+        (node, handle): (INodeNo, FileHandle),
         owner: u64,
         flush: impl FnOnce() + Send + 'static,
     ) {
-        let pids = self.unlocks.holders(node, |it| it.owner == owner, true);
-        self.write_mappings(pids, None, flush);
+        self.in_turn(
+            node,
+            |it| it.owner == owner || it.handle == handle,
+            |it| it.owner == owner,
+            flush,
+        );
     }
 
     /// Closes a handle, and with it the locks of its open file.
     pub(super) fn release_file(&self, node: INodeNo, handle: FileHandle) {
-        let pids = self.unlocks.holders(node, |it| it.handle == handle, true);
         let (volume, last_pages) = (self.volume.clone(), self.kernel.last_pages.clone());
-        let unlocks = self.unlocks.clone();
-        unlocks.0.lock().closes += 1;
-        self.write_mappings(pids, None, move || {
+        let release = move || {
             // The last pages are written through it.
             if !last_pages.is_ending() {
                 volume.release(handle.0);
             }
-            let mut state = unlocks.0.lock();
-            state.closes -= 1;
-            let queued =
-                if state.closes == 0 { std::mem::take(&mut state.queued) } else { Vec::new() };
-            drop(state);
-            queued.into_iter().for_each(|next| next());
-        });
+        };
+        // Only a mapping keeps them after the last close. No program waits for this write-back, so
+        // it could make an unmount fail.
+        let file = self.volume.mapped().refresh(Ino(node.0));
+        let is_mapped = file.is_some_and(|file| file.lock().may_have_pages());
+        self.in_turn(
+            node,
+            |it| is_mapped && it.handle == handle,
+            |it| it.handle == handle,
+            release,
+        );
     }
 
-    /// Writes back the mappings of files that relatives of the lock's `holders` have opened, or of
-    /// the `caller` that gives it up. Then calls `next`.
-    fn write_mappings(
+    /// Calls `next` in its turn, after a write-back if it `weakens` the locks of a holder. Forgets
+    /// the holders whose locks it all `ends`.
+    fn in_turn(
         &self,
-        holders: Vec<u32>,
-        caller: Option<u32>,
+        node: INodeNo,
+        weakens: impl Fn(&Holder) -> bool,
+        ends: impl Fn(&Holder) -> bool,
         next: impl FnOnce() + Send + 'static,
     ) {
-        let mut files = if holders.is_empty() { Vec::new() } else { self.volume.mapped().shared() };
-        if files.is_empty() || self.kernel.last_pages.is_ending() {
-            return next();
-        }
-        let (volume, next) = (self.volume.clone(), Next(Some(Box::new(next))));
-        self.kernel.aside(move |kernel| {
-            let threads: BTreeSet<_> = holders.into_iter().chain(caller).collect();
-            // Whoever cannot be seen may be related to anybody.
-            if let Some(lines) = threads.into_iter().map(Lineage::of).collect::<Option<Vec<_>>>() {
-                let is_related = |writer: &u32| {
-                    Lineage::of(*writer)
-                        .is_none_or(|it| lines.iter().any(|to| it.is_related_to(to)))
-                };
-                files.retain(|(_, writers)| writers.iter().any(is_related));
+        let is_exposed = self.volume.mapped().is_exposed();
+        let (at_once, is_first) = self.unlocks.with(node, |file| {
+            let writes = is_exposed && file.holders.iter().any(weakens);
+            file.holders.retain(|it| !ends(it));
+            let is_first = file.queue.is_none();
+            if is_first && !writes {
+                return (Some(next), is_first);
             }
-            for (ino, _) in files {
-                volume.mapped().reads.wait();
-                kernel.drop_now(INodeNo(ino.0), (0, 0));
-            }
-            drop(next);
+            file.queue.get_or_insert_default().push((writes, Box::new(next)));
+            (None, is_first)
         });
+        if let Some(next) = at_once {
+            next();
+        } else if is_first {
+            let mut worker = Worker { unlocks: self.unlocks.clone(), node, writer: None };
+            let writer = Arc::clone(&self.refresher);
+            self.kernel.aside(move |_| {
+                worker.writer = Some(writer);
+                drop(worker);
+            });
+        }
     }
 }

@@ -9,8 +9,8 @@ use bftfs_proto::client::ChangeWatch;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::pages::{PAGE, Pages};
-use super::reads::Reads;
 use super::refresh::{KernelSize, Refresh};
+use super::transfers::{Transfer, Transfers};
 
 /// The least memory for remembered pages.
 const PAGE_BYTES_MIN: usize = 16 << 20;
@@ -24,7 +24,8 @@ const TOLD_MAX: u64 = 1024;
 /// The pages of one mount. Those of a file are forgotten at its last close.
 #[derive(Debug)]
 pub(crate) struct Mapped {
-    pub(crate) reads: Arc<Reads>,
+    /// The reads whose buffer may be a page of a mapping. A drop of that page would lose them.
+    pub(crate) reads: Arc<Transfers>,
     pages_max: usize,
     table: Mutex<Table>,
 }
@@ -54,8 +55,6 @@ struct Open {
     mapped: u64,
     /// The kernel has had such a page while no lock kept other mounts from the file.
     is_exposed: bool,
-    /// The threads that have opened it for writing, by handle. A mapping keeps its handle.
-    writers: HashMap<u64, u32>,
     /// What the kernel's page cache holds of it.
     pages: Pages,
     /// The chunks of these pages by offset, with the number of their last fill.
@@ -92,16 +91,15 @@ impl Mapped {
         let open = table.open.entry(ino).or_insert_with(|| {
             let told = table.told.get(&(ino.0 % TOLD_MAX)).filter(|told| told.0 == ino);
             let mut pages = Pages::default();
-            pages.size.floor = told.map_or(0, |told| told.1.min(found.size));
-            pages.size.told = Some((pages.size.floor, found.mtime));
-            let watch = watch.filter(|_| pages.size.floor == found.size);
+            pages.size.told = if is_cut { found.size } else { told.map_or(0, |told| told.1) };
+            pages.size.floor = pages.size.told.min(found.size);
+            let watch = watch.filter(|_| pages.size.told == found.size);
             let refresh = Arc::new(Refresh::new(who.clone(), found, watch));
             Open {
                 handles: 0,
                 writable: false,
                 mapped: 0,
                 is_exposed: false,
-                writers: HashMap::new(),
                 pages,
                 chunks: HashMap::new(),
                 refresh,
@@ -113,16 +111,10 @@ impl Mapped {
         }
         if is_cut {
             open.pages.cut(found.size);
+            open.pages.size.told = found.size;
         }
         if mask & access::WRITE != 0 && !std::mem::replace(&mut open.writable, true) {
             open.pages.sized(found.size);
-        }
-    }
-
-    /// A thread has opened a file for writing.
-    pub(crate) fn writes(&self, ino: Ino, handle: u64, thread: u32) {
-        if let Some(open) = self.lock().open.get_mut(&ino) {
-            open.writers.insert(handle, thread);
         }
     }
 
@@ -131,7 +123,6 @@ impl Mapped {
         let table = &mut *self.lock();
         let Some(open) = table.open.get_mut(&ino) else { return };
         open.refresh.lock().claims.retain(|claim| *claim != handle);
-        open.writers.remove(&handle);
         open.handles -= 1;
         if open.handles == 0 {
             table.pages -= open.pages.len();
@@ -148,7 +139,7 @@ impl Mapped {
     /// The kernel is about to be told the attributes of a file. If they are the result of a change
     /// (`is_set`), it takes their size whatever else is under way.
     pub(crate) fn told(&self, attributes: &Attributes, is_set: bool) {
-        let (table, Attributes { ino, size, mtime, .. }) = (&mut *self.lock(), *attributes);
+        let (table, Attributes { ino, size, .. }) = (&mut *self.lock(), *attributes);
         table.told.insert(ino.0 % TOLD_MAX, (ino, size));
         if let Some(Open { pages, .. }) = table.open.get_mut(&ino) {
             if is_set {
@@ -156,23 +147,21 @@ impl Mapped {
             } else {
                 pages.sized(size);
             }
-            pages.size.told = Some((size, mtime));
+            pages.size.told = size;
         }
     }
 
     /// Whether these attributes would make the kernel drop pages that a mapping can change.
     pub(crate) fn is_news(&self, attributes: &Attributes) -> bool {
-        let told = Some((attributes.size, attributes.mtime));
-        let table = self.lock();
-        table
-            .open
-            .get(&attributes.ino)
-            .is_some_and(|it| it.mapped > 0 && it.pages.size.told != told)
+        let is_news = |it: &Open| it.mapped > 0 && it.pages.size.told != attributes.size;
+        self.lock().open.get(&attributes.ino).is_some_and(is_news)
     }
 
-    /// The kernel fills pages of a file.
-    pub(crate) fn fills_pages(&self, ino: Ino) {
-        self.refresh(ino).inspect(|file| file.lock().has_pages = true);
+    /// The kernel fills pages of a file, until the result is dropped.
+    pub(crate) fn fills_pages(&self, ino: Ino) -> Option<Transfer> {
+        let file = self.refresh(ino)?;
+        file.lock().has_pages = true;
+        Some(file.transfers.begin())
     }
 
     /// The state of the checks of a file, if it is open.
@@ -202,6 +191,7 @@ impl Mapped {
             open.pages.size.floor = open.pages.size.floor.min(offset + data.len() as u64);
         }
         if !open.writable {
+            open.refresh.lock().has_unknown_pages = true;
             return;
         }
         if !open.is_exposed && open.refresh.lock().claims.is_empty() {
@@ -286,15 +276,11 @@ impl Mapped {
         self.lock().exposed > 0
     }
 
-    /// The files that a mapping may have changed and other mounts may use, each with the threads
-    /// that have opened it for writing.
-    pub(crate) fn shared(&self) -> Vec<(Ino, Vec<u32>)> {
+    /// The files that a mapping may have changed and other mounts may use.
+    pub(crate) fn exposed(&self) -> Vec<Arc<Refresh>> {
         let table = self.lock();
-        if table.exposed == 0 {
-            return Vec::new();
-        }
-        let shared = table.open.iter().filter(|(_, open)| open.is_exposed);
-        shared.map(|(ino, open)| (*ino, open.writers.values().copied().collect())).collect()
+        let exposed = table.open.values().filter(|open| open.is_exposed);
+        exposed.map(|open| Arc::clone(&open.refresh)).collect()
     }
 
     /// The files that a mapping may have changed.

@@ -17,7 +17,7 @@ use super::refresh::KernelSize;
 
 /// The size of the smallest page. A larger page of the kernel, as on arm64, is remembered as
 /// several of these: the kernel reads all of them at once, and zeroes by bytes.
-pub(super) const PAGE: usize = 4096;
+pub(crate) const PAGE: usize = 4096;
 /// The most bytes that a run adds to a request besides its contents: two numbers below 2^21.
 const RUN_BYTES: usize = 6;
 
@@ -25,6 +25,9 @@ const RUN_BYTES: usize = 6;
 #[derive(Debug, Default)]
 pub(crate) struct Pages {
     known: BTreeMap<u64, Bytes>,
+    /// Those that the kernel may still have, with the number of their last fill or write-back.
+    resident: BTreeMap<u64, u64>,
+    transfers: u64,
     /// The size of the file that the kernel knows. Its last page may hold more: what other mounts
     /// had appended when it was read.
     end: u64,
@@ -84,6 +87,12 @@ pub(crate) fn whole(offset: u64, data: &[u8]) -> Option<(u64, &[u8])> {
     Some((first, &rest[..rest.len() - rest.len() % PAGE])).filter(|(_, whole)| !whole.is_empty())
 }
 
+/// Whether two pages are equal. Zeros at their ends may be missing.
+pub(crate) fn is_same_page(one: &[u8], other: &[u8]) -> bool {
+    let both = one.len().min(other.len());
+    one[..both] == other[..both] && one[both..].iter().chain(&other[both..]).all(|byte| *byte == 0)
+}
+
 impl Pages {
     /// The number of remembered pages.
     pub(super) fn len(&self) -> usize {
@@ -96,6 +105,8 @@ impl Pages {
             let there = start.min(data.len())..end.min(data.len());
             // Copied, so that a page does not keep the whole answer in memory.
             self.known.insert(page, Bytes::copy_from_slice(&data[there]));
+            self.transfers += 1;
+            self.resident.insert(page, self.transfers);
             self.doubtful.remove(&page);
         }
     }
@@ -104,8 +115,31 @@ impl Pages {
     pub(super) fn forget(&mut self, offset: u64, length: usize) {
         for (page, ..) in split(offset, length) {
             self.known.remove(&page);
+            self.resident.remove(&page);
             self.doubtful.remove(&page);
             self.unsynced.remove(&page);
+        }
+    }
+
+    /// The pages that the kernel may have: the newest `count` in order, and the others' numbers.
+    pub(crate) fn resident(&self, count: usize) -> (Vec<(u64, Bytes)>, Vec<u64>) {
+        let mut pages: Vec<_> = self.resident.iter().map(|(page, used)| (*used, *page)).collect();
+        pages.sort_unstable();
+        let mut newest = pages.split_off(pages.len().saturating_sub(count));
+        newest.sort_unstable_by_key(|(_, page)| *page);
+        let newest = newest.into_iter().map(|(_, page)| (page, self.known[&page].clone()));
+        (newest.collect(), pages.into_iter().map(|(_, page)| page).collect())
+    }
+
+    /// Whether a page is remembered with these bytes.
+    pub(crate) fn has(&self, page: u64, bytes: &[u8]) -> bool {
+        self.known.get(&page).is_some_and(|known| is_same_page(known, bytes))
+    }
+
+    /// The kernel is about to drop these pages. It may still write them back.
+    pub(crate) fn dropped(&mut self, pages: &[u64]) {
+        for page in pages {
+            self.resident.remove(page);
         }
     }
 

@@ -5,13 +5,17 @@
 
 use std::mem;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use bftfs_fs::{Attributes, Credentials, Ino, Time};
+use bftfs_fs::{Attributes, Credentials, Ino};
 use bftfs_proto::client::ChangeWatch;
 use parking_lot::{Mutex, MutexGuard};
 
-use super::Completion;
+use super::transfers::Transfers;
+use super::{Completion, Error};
+
+/// The time that a request may take from the kernel to the mount.
+const TRANSIT: Duration = Duration::from_millis(50);
 
 /// A call that succeeds when the last check has dropped it.
 #[derive(Debug)]
@@ -29,18 +33,19 @@ impl Drop for Waiter {
     }
 }
 
-/// Whom a check is for.
-#[derive(Debug, Default)]
-pub(crate) struct Demand {
-    pub(crate) waiters: Vec<Arc<Waiter>>,
-    /// The check may end another mount's delegation.
-    pub(crate) insists: bool,
-}
+/// The calls that wait for a check. A tick has none.
+pub(crate) type Waiters = Vec<Arc<Waiter>>;
 
 /// See the module.
 #[derive(Debug)]
 pub(crate) struct Refresh {
     pub(crate) ino: Ino,
+    /// Its attributes at the first open.
+    pub(crate) opened: Attributes,
+    /// The fills and write-backs of its pages.
+    pub(crate) transfers: Arc<Transfers>,
+    /// Held during the mount's own calls on it, which would void each other's attributes.
+    pub(crate) visiting: Mutex<()>,
     state: Mutex<State>,
 }
 
@@ -54,28 +59,54 @@ pub(crate) struct State {
     pub(crate) watch: Option<Arc<ChangeWatch>>,
     /// The kernel has filled a page since the last drop began.
     pub(crate) has_pages: bool,
-    /// The kernel's size may be wrong, and no notification can mend it.
-    pub(crate) needs_stat: bool,
+    /// Some of those are not remembered.
+    pub(crate) has_unknown_pages: bool,
+    /// A size that the kernel may lack, and that no notification can tell it.
+    pub(crate) untold_size: Option<u64>,
+    /// An error of a write-back that the kernel has given to the mount instead of the next close.
+    pub(crate) taken_error: Option<Error>,
     /// The handles through which a lock keeps all other mounts from using the file.
     pub(crate) claims: Vec<u64>,
     /// When the last check began.
     pub(crate) checked: Instant,
-    /// Whether the kernel is being notified, and when that last ended.
-    pub(crate) is_notifying: bool,
-    pub(crate) notified: Option<Instant>,
+    /// How many notifications are under way, and when the last ended.
+    notifications: usize,
+    notified: Option<Instant>,
     is_dropping: bool,
     is_checking: bool,
-    next: Demand,
+    next: Waiters,
+}
+
+/// While it lasts, the kernel may ignore the attributes in replies.
+#[derive(Debug)]
+pub(crate) struct Notifying<'a>(&'a Refresh);
+
+impl Drop for Notifying<'_> {
+    fn drop(&mut self) {
+        let mut state = self.0.lock();
+        (state.notifications, state.notified) = (state.notifications - 1, Some(Instant::now()));
+    }
 }
 
 impl State {
+    /// Whether a notification may have crossed a request that came at the time `asked`.
+    pub(crate) fn has_crossed(&self, asked: Instant) -> bool {
+        self.notifications > 0 || self.notified.is_some_and(|it| asked < it + TRANSIT)
+    }
+
     pub(crate) const fn may_have_pages(&self) -> bool {
         self.has_pages || self.is_dropping
     }
 
+    /// Whether these attributes may show a change that the kernel's pages lack.
+    pub(crate) fn has_pages_before(&self, now: Option<&Attributes>) -> bool {
+        let is_same = |(a, b): (Attributes, &Attributes)| (a.ctime, a.size) == (b.ctime, b.size);
+        self.may_have_pages() && !self.seen.zip(now).is_some_and(is_same)
+    }
+
     /// All pages that the kernel has begun to fill are about to be dropped.
     pub(crate) const fn begin_drop(&mut self) {
-        (self.has_pages, self.is_dropping) = (false, true);
+        (self.has_pages, self.has_unknown_pages, self.is_dropping) = (false, false, true);
     }
 
     pub(crate) const fn end_drop(&mut self, is_dropped: bool) {
@@ -92,16 +123,19 @@ impl Refresh {
             seen: Some(*seen),
             watch: watch.map(Arc::new),
             has_pages: false,
-            needs_stat: false,
+            has_unknown_pages: false,
+            untold_size: None,
+            taken_error: None,
             claims: Vec::new(),
             checked: Instant::now(),
-            is_notifying: false,
+            notifications: 0,
             notified: None,
             is_dropping: false,
             is_checking: false,
-            next: Demand::default(),
+            next: Vec::new(),
         };
-        Self { ino: seen.ino, state: Mutex::new(state) }
+        let (transfers, visiting) = Default::default();
+        Self { ino: seen.ino, opened: *seen, transfers, visiting, state: Mutex::new(state) }
     }
 
     /// Do not hold the result across a call of the connection.
@@ -109,21 +143,25 @@ impl Refresh {
         self.state.lock()
     }
 
-    /// Asks for a check. Returns the demand if the caller has to begin it.
-    pub(crate) fn demand(&self, more: Demand) -> Option<Demand> {
+    pub(crate) fn notifying(&self) -> Notifying<'_> {
+        self.lock().notifications += 1;
+        Notifying(self)
+    }
+
+    /// Asks for a check. Returns the waiters if the caller has to begin it.
+    pub(crate) fn demand(&self, more: Waiters) -> Option<Waiters> {
         let mut state = self.lock();
         if mem::replace(&mut state.is_checking, true) {
-            state.next.waiters.extend(more.waiters);
-            state.next.insists |= more.insists;
+            state.next.extend(more);
             return None;
         }
         Some(more)
     }
 
-    /// A check has ended. Returns the demand for the next, which the caller has to begin.
-    pub(crate) fn next_demand(&self) -> Option<Demand> {
+    /// A check has ended. Returns the waiters for the next, which the caller has to begin.
+    pub(crate) fn next_demand(&self) -> Option<Waiters> {
         let mut state = self.lock();
-        state.is_checking = !state.next.waiters.is_empty();
+        state.is_checking = !state.next.is_empty();
         state.is_checking.then(|| mem::take(&mut state.next))
     }
 }
@@ -136,8 +174,8 @@ pub(crate) struct KernelSize {
     pub(crate) floor: u64,
     /// How often the kernel has set the size itself.
     pub(crate) cuts: u64,
-    /// The size and the mtime of the last attributes.
-    pub(crate) told: Option<(u64, Time)>,
+    /// The size in the last attributes.
+    pub(crate) told: u64,
     /// When it last asked for them.
     pub(crate) asked: Option<Instant>,
 }
@@ -145,6 +183,6 @@ pub(crate) struct KernelSize {
 impl KernelSize {
     /// The kernel's size, unless it has ignored the last attributes.
     pub(crate) fn likely(&self) -> u64 {
-        self.floor.max(self.told.map_or(0, |told| told.0))
+        self.floor.max(self.told)
     }
 }

@@ -1,7 +1,7 @@
 //! Shared mappings beside other calls and other mounts, with the default options.
 
 use std::fs::{self, File, OpenOptions, Permissions};
-use std::io::IoSlice;
+use std::io::{IoSlice, Write as _};
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::path::Path;
 use std::sync::mpsc::{self, Sender};
@@ -12,6 +12,7 @@ use bftfs_fs::{Ino, Operation};
 use bftfs_mount::session::Mode;
 use rustix::fs::{FallocateFlags, SeekFrom, copy_file_range, fallocate, seek};
 use rustix::io::{Errno, ReadWriteFlags, pwritev2};
+use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 
 use crate::double::Double;
 use crate::locker::Locker;
@@ -329,19 +330,130 @@ fn what_a_mapping_stored_under_a_lock_is_written_however_that_ends() {
 }
 
 #[test]
-fn a_lock_writes_back_the_mappings_of_relatives_and_of_nobody_else() {
+fn only_the_end_of_an_exclusive_lock_writes_back_and_that_whoever_has_stored() {
     need_fuse!();
     let double = Double::default();
     let ((here, _), there) = (Mounted::by_default(&double), Mounted::new(&double, Mode::Relatime));
     fs::write(here.at("f"), b".").expect("write");
-    let (mut child, mut sibling) = (mapping(&here.at("f"), 1), Locker::with(&here.at("other")));
-    let lock = File::create(here.at("lock")).expect("create");
-    lock.lock().expect("flock");
-    assert_eq!(["poke 0 A", "read-only"].map(|order| child.ask(order)), ["ok"; 2]);
-    assert_eq!(["set 3 w 0 0", "close 3"].map(|order| sibling.ask(order)), ["ok"; 2]);
+    let (mut worker, mut holder) = (mapping(&here.at("f"), 1), Locker::with(&here.at("lock")));
+    assert_eq!(["poke 0 A", "read-only"].map(|order| worker.ask(order)), ["ok"; 2]);
+    assert_eq!(["set 3 r 0 0", "set 3 u 0 0", "set 3 w 0 0"].map(|it| holder.ask(it)), ["ok"; 3]);
     assert_eq!(fs::read(there.at("f")).expect("read"), b".");
-    lock.unlock().expect("flock");
+    assert_eq!(holder.ask("close 3"), "ok");
     assert_eq!(fs::read(there.at("f")).expect("read"), b"A");
+    assert_eq!(fs::read_dir(here.path()).expect("list").count(), 3);
+}
+
+#[test]
+fn the_end_of_a_flock_does_not_hide_the_ofd_lock_of_its_file() {
+    need_fuse!();
+    let double = Double::default();
+    let ((here, _), there) = (Mounted::by_default(&double), Mounted::new(&double, Mode::Relatime));
+    fs::write(here.at("f"), b".").expect("write");
+    let mut program = mapping(&here.at("f"), 1);
+    let orders = ["ofd-set 3 w 0 0", "flock 3 2", "flock 3 8", "poke 0 A", "ofd-set 3 u 0 0"];
+    assert_eq!(orders.map(|order| program.ask(order)), ["ok"; 5]);
+    assert_eq!(fs::read(there.at("f")).expect("read"), b"A");
+}
+
+#[test]
+fn a_lock_that_only_a_mapping_holds_writes_back_too() {
+    need_fuse!();
+    let double = Double::default();
+    let ((here, _), there) = (Mounted::by_default(&double), Mounted::new(&double, Mode::Relatime));
+    for name in ["f", "lock"] {
+        fs::write(here.at(name), b".").expect("write");
+    }
+    let (mut worker, mut holder) = (mapping(&here.at("f"), 1), mapping(&here.at("lock"), 1));
+    assert_eq!(["flock 3 2", "poke 0 L", "close 3"].map(|order| holder.ask(order)), ["ok"; 3]);
+    assert_eq!([worker.ask("poke 0 A"), holder.ask("munmap")], ["ok"; 2]);
+    File::open(there.at("lock")).expect("open").lock().expect("flock");
+    assert_eq!(fs::read(there.at("f")).expect("read"), b"A");
+}
+
+#[test]
+fn locks_work_although_the_mount_point_is_covered() {
+    need_fuse!();
+    let double = Double::default();
+    let ((here, _), there) = (Mounted::by_default(&double), Mounted::new(&double, Mode::Relatime));
+    fs::write(here.at("f"), b"...").expect("write");
+    let (file, mut program) = (open(&here.at("f")), mapping(&here.at("f"), 1));
+    mount("none", here.point(), "tmpfs", MountFlags::empty(), None).expect("tmpfs");
+    let answers = ["flock 3 2", "poke 0 A", "flock 3 8"].map(|order| program.ask(order));
+    open(&there.at("f")).set_len(1).expect("cut");
+    let stored = fs::read(there.at("f"));
+    file.lock().expect("flock");
+    let appended = pwritev2(&file, &[IoSlice::new(b"B")], 0, ReadWriteFlags::APPEND);
+    unmount(here.point(), UnmountFlags::DETACH).expect("umount");
+    assert_eq!(answers, ["ok"; 3]);
+    assert_eq!((stored.expect("read"), appended), (b"A".into(), Ok(1)));
+    assert_eq!(fs::read(there.at("f")).expect("read"), b"AB");
+}
+
+#[test]
+fn a_close_reports_pages_that_an_unlock_could_not_write() {
+    need_fuse!();
+    let mount = Mounted::new(&Double::with_capacity(1 << 20), Mode::Relatime);
+    File::create(mount.at("f")).expect("create").set_len(4096).expect("grow");
+    let (mut worker, mut holder) = (mapping(&mount.at("f"), 4096), Locker::with(&mount.at("lock")));
+    let mut full = File::create(mount.at("full")).expect("create");
+    for size in [1 << 19, 1 << 15, 512] {
+        while full.write(&vec![1; size]).is_ok() {}
+    }
+    assert_eq!([holder.ask("flock 3 2"), worker.ask("poke 4095 A")], ["ok"; 2]);
+    assert_eq!(holder.ask("flock 3 8"), "ok");
+    assert_eq!(worker.ask("close 3"), format!("error {}", Errno::NOSPC.raw_os_error()));
+}
+
+/// The mount cannot wait for this read, as it cannot for the next of a steady stream.
+#[test]
+fn a_read_into_a_mapping_survives_unlocks_opens_and_changes_of_other_pages() {
+    need_fuse!();
+    let (double, slow) = (Double::default(), Double::default());
+    let ((here, _), there) = (Mounted::by_default(&double), Mounted::new(&double, Mode::Relatime));
+    let source = Mounted::new(&slow, Mode::Relatime);
+    fs::write(source.at("f"), b"R").expect("write");
+    fs::write(here.at("f"), [b'.'; 8192]).expect("write");
+    let (other, mut program) = (open(&there.at("f")), mapping(&here.at("f"), 8192));
+    let lock = File::create(here.at("lock")).expect("create");
+    assert_eq!(program.ask(&format!("open {}", source.at("f").display())), "ok 4");
+    assert_eq!(program.ask("peek 4096"), "ok .");
+    let release = hold_up(&slow, is_read, || program.tell("read-into 4 1"));
+    for offset in [4096, 8192] {
+        other.write_all_at(b"B", offset).expect("write");
+        lock.lock().and_then(|()| lock.unlock()).expect("flock");
+    }
+    other.write_all_at(b"C", 4097).expect("write");
+    let file = File::open(here.at("f")).expect("open");
+    other.write_all_at(b"D", 4098).expect("write");
+    assert_eq!(file.metadata().expect("stat").len(), 8193);
+    drop(release);
+    assert_eq!([program.answer(), program.ask("msync")], ["ok"; 2]);
+    let seen = [4096, 4097, 4098].map(|at| program.ask(&format!("peek {at}")));
+    assert_eq!(seen, ["ok B", "ok C", "ok D"]);
+    assert_eq!(&fs::read(there.at("f")).expect("read")[..3], b".R.");
+}
+
+#[test]
+fn a_lock_shows_changes_all_over_a_large_mapping() {
+    const SIZE: u64 = 6 << 20;
+    need_fuse!();
+    let double = Double::default();
+    let ((here, _), there) = (Mounted::by_default(&double), Mounted::new(&double, Mode::Relatime));
+    File::create(there.at("f")).expect("create").set_len(SIZE).expect("grow");
+    let (other, mut program) = (open(&there.at("f")), mapping(&here.at("f"), 6 << 20));
+    let places = [0, SIZE / 2, SIZE - 4097, SIZE - 1];
+    for byte in ['A', 'B'] {
+        assert_eq!(program.ask("scan 0"), "ok");
+        for at in places {
+            other.write_all_at(&[byte as u8], at).expect("write");
+        }
+        assert_eq!(program.ask("flock 3 1"), "ok");
+        assert_eq!(
+            places.map(|at| program.ask(&format!("peek {at}"))),
+            [&*format!("ok {byte}"); 4]
+        );
+    }
 }
 
 #[test]

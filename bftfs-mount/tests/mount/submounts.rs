@@ -21,6 +21,7 @@ in_every_setting! {
     mounts_on_a_mount_survive_an_outage,
     mounts_follow_a_directory_that_another_mount_renames,
     mounts_on_a_removed_directory_are_unmounted,
+    a_mount_on_a_file_stays_until_the_file_is_removed,
 }
 
 /// A mount point that is unmounted when this is dropped.
@@ -158,6 +159,30 @@ fn mounts_on_a_removed_directory_are_unmounted(setting: Setting) {
     assert_eq!(fs::metadata(here.at("a")).expect_err("removed").kind(), ErrorKind::NotFound);
     fs::create_dir_all(here.at("a/memory")).expect("mkdir");
     assert_eq!(fs::read_dir(here.at("a/memory")).expect("list").count(), 0);
+}
+
+fn a_mount_on_a_file_stays_until_the_file_is_removed(setting: Setting) {
+    let double = setting.double();
+    let [here, there] = [(); 2].map(|()| Mounted::new(&double, Mode::Relatime));
+    let local = tempfile::NamedTempFile::new().expect("temporary file");
+    fs::write(&local, "local").expect("write");
+    let read = |name| fs::read_to_string(here.at(name)).map_err(|error| error.kind());
+    let bind = |name| {
+        fs::write(here.at("made"), "cluster").expect("write");
+        fs::rename(here.at("made"), here.at(name)).expect("rename");
+        mount_bind(local.path(), here.at(name)).expect("bind mount");
+        Submount(here.at(name))
+    };
+    let [unmounted, _removed] = ["f", "g"].map(bind);
+    for (name, new_name) in [("f", "f.1"), ("g", "g.1")] {
+        fs::rename(there.at(name), there.at(new_name)).expect("rename");
+        assert_eq!([name, new_name].map(read), [Ok("local".into()), Ok("cluster".into())]);
+    }
+    fs::write(there.at("g"), "next").expect("write");
+    assert_eq!(read("g"), Ok("local".into()));
+    drop(unmounted);
+    fs::remove_file(there.at("g.1")).expect("unlink");
+    assert_eq!(["f", "g"].map(read), [Err(ErrorKind::NotFound), Ok("next".into())]);
 }
 
 #[test]

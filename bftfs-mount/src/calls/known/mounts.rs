@@ -32,6 +32,8 @@ pub(crate) enum Stake {
     Moving,
     /// The mounts on these directories, or on files in them.
     Mounts(Vec<Ino>),
+    /// A mount on this file, which is no directory.
+    File(Ino),
 }
 
 impl Table {
@@ -89,9 +91,18 @@ impl Known {
         place: &Place,
         found: Option<Ino>,
         asked: Instant,
-        submounts: impl FnOnce() -> Vec<PathBuf>,
+        submounts: impl Fn() -> Vec<PathBuf>,
     ) -> Stake {
-        let table = self.table.lock();
+        let mut table = self.table.lock();
+        if let Some(file) = table.files.at(place).filter(|file| Some(*file) != found) {
+            let path = table.path(place);
+            drop(table);
+            if path.is_some_and(|path| submounts().contains(&path)) {
+                return Stake::File(file);
+            }
+            table = self.table.lock();
+            table.files.put(place.clone(), None);
+        }
         let former = table.node_at(place).filter(|node| Some(node.ino()) != found);
         let Some(former) = former else { return Stake::Nothing };
         if table.is_moving(place, asked) {

@@ -4,14 +4,13 @@ use std::mem;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bftfs_fs::{
-    Attributes, Call, Errno, Operation, Outcome, ROOT, Response, Touch, decode_outcome,
-};
+use bftfs_fs::{Attributes, Call, Errno, Operation, Outcome, Response, Touch, decode_outcome};
 use bftfs_proto::client::{ChangeWatch, How};
 use fuser::INodeNo;
 
-use super::Refresher;
-use crate::session::refresh::{Demand, Refresh};
+use super::{ALL, READ_PATIENCE, Refresher, TICK};
+use crate::session::Completion;
+use crate::session::refresh::{Refresh, Waiters};
 
 /// The deadline of a guess. Without a quorum it fails much earlier.
 const GUESS_TIMEOUT: Duration = Duration::from_secs(10);
@@ -20,7 +19,7 @@ const GUESS_TIMEOUT: Duration = Duration::from_secs(10);
 struct Check {
     refresher: Arc<Refresher>,
     file: Arc<Refresh>,
-    demand: Demand,
+    waiters: Waiters,
     /// How often the kernel had set the size when it began.
     cuts: u64,
 }
@@ -36,17 +35,17 @@ struct Found {
 
 impl Refresher {
     /// Checks a file now, or after the check that is under way.
-    pub(super) fn check(self: &Arc<Self>, file: Arc<Refresh>, demand: Demand) {
-        if let Some(demand) = file.demand(demand) {
-            self.begin(file, demand);
+    pub(super) fn check(self: &Arc<Self>, file: Arc<Refresh>, waiters: Waiters) {
+        if let Some(waiters) = file.demand(waiters) {
+            self.begin(file, waiters);
         }
     }
 
-    fn begin(self: &Arc<Self>, file: Arc<Refresh>, demand: Demand) {
+    fn begin(self: &Arc<Self>, file: Arc<Refresh>, waiters: Waiters) {
         let (size, ino) = (self.volume.mapped().size(&file), file.ino);
         file.lock().checked = Instant::now();
         let cuts = size.map_or(0, |size| size.cuts);
-        let check = Check { refresher: Arc::clone(self), file, demand, cuts };
+        let check = Check { refresher: Arc::clone(self), file, waiters, cuts };
         if size.is_some() && !self.kernel.last_pages.is_ending() {
             check.ask(Operation::Getattr { ino }, |check, found| check.compare(found.as_ref()));
         }
@@ -55,16 +54,18 @@ impl Refresher {
 
 impl Drop for Check {
     fn drop(&mut self) {
-        drop(mem::take(&mut self.demand));
-        if let Some(demand) = self.file.next_demand() {
-            self.refresher.begin(Arc::clone(&self.file), demand);
+        drop(mem::take(&mut self.waiters));
+        let file = vec![Arc::clone(&self.file)];
+        Arc::clone(&self.refresher).mend_sizes(file, None, Completion::new(|_| ()));
+        if let Some(waiters) = self.file.next_demand() {
+            self.refresher.begin(Arc::clone(&self.file), waiters);
         }
     }
 }
 
 impl Check {
-    /// Reads. Unless the check insists, that disturbs no other mount and sends no queued write, but
-    /// may find no outcome.
+    /// Reads, which ends another mount's delegation, and waits through an outage. A tick guesses
+    /// first, because that sends no queued write.
     fn ask(self, operation: Operation, next: impl FnOnce(Self, Option<Outcome>) + Send + 'static) {
         let (connection, ino) = (self.refresher.volume.connection().clone(), self.file.ino);
         let call = Call { credentials: self.file.lock().who.clone(), operation };
@@ -73,11 +74,14 @@ impl Check {
             connection.cached(|files, cache| (files.owns(ino), cache.lookup(&encoded)));
         if let Some(result) = cached.filter(|_| !owns) {
             next(self, decode_outcome(&result).ok());
-        } else if owns || self.demand.insists {
+        } else if owns || !self.waiters.is_empty() {
             connection.submit(call, How::Read, move |outcome| next(self, outcome.ok()));
         } else {
-            connection.send(encoded, How::Guess, GUESS_TIMEOUT, move |result| {
-                next(self, result.ok().and_then(|result| decode_outcome(&result).ok()));
+            connection.clone().send(encoded, How::Guess, GUESS_TIMEOUT, move |result| {
+                if let Ok(result) = result {
+                    return next(self, decode_outcome(&result).ok());
+                }
+                connection.submit(call, How::Read, move |outcome| next(self, outcome.ok()));
             });
         }
     }
@@ -87,13 +91,19 @@ impl Check {
             Some(Ok(Response::Attributes(now))) => *now,
             // The file is gone, and its pages are all that is left of it.
             Some(Err(Errno::ESTALE)) => return,
-            _ => return self.without_attributes(),
+            // An outage must not take the pages of running programs.
+            _ if self.waiters.is_empty() => return,
+            _ => return self.tell(Found::default()),
         };
         let (volume, who) = (&self.refresher.volume, self.file.lock().who.clone());
         let watch = volume.connection().host(|host, _| host.watch_file(&who, &now));
         let found = Found { attributes: Some(now), watch, last: None };
         let Some(size) = volume.mapped().size(&self.file) else { return };
-        self.file.lock().needs_stat |= now.size < size.likely();
+        let mut state = self.file.lock();
+        if now.size < size.likely() || state.untold_size.is_some() {
+            state.untold_size = Some(now.size);
+        }
+        drop(state);
         if now.size <= size.floor {
             return self.tell(found);
         }
@@ -113,72 +123,56 @@ impl Check {
         );
     }
 
-    /// The file may be delegated to another mount, so its pages go. But an outage must not take the
-    /// pages of running programs: then not even the root, which is never delegated, has an answer.
-    fn without_attributes(self) {
-        if !self.demand.waiters.is_empty() {
-            self.tell(Found::default());
-        } else if self.file.lock().has_pages {
-            self.ask(Operation::Getattr { ino: ROOT }, |check, outcome| {
-                if outcome.is_some() {
-                    check.tell(Found::default());
-                }
-            });
-        }
-    }
-
     fn tell(self, found: Found) {
         let mut state = self.file.lock();
-        let (then, now) = (state.seen, found.attributes);
-        let is_same = then.zip(now).is_some_and(|(a, b)| (a.ctime, a.size) == (b.ctime, b.size));
-        let drops = state.has_pages && !is_same;
+        let now = found.attributes;
+        let drops = state.has_pages_before(now.as_ref());
         if !drops && found.last.is_none() {
             (state.seen, state.watch) = (now, found.watch.map(Arc::new));
             return;
         }
         drop(state);
-        // From attributes, the kernel learns of all changes but those that keep the mtime.
-        let told = self.refresher.volume.mapped().size(&self.file).and_then(|size| size.told);
-        let is_evident = told.zip(now).is_some_and(|(told, now)| !drops || told.1 != now.mtime);
-        let may_wait = is_evident && self.demand.waiters.is_empty();
+        // From attributes with another size, the kernel learns that all its pages are old.
+        let size = self.refresher.volume.mapped().size(&self.file);
+        let is_evident =
+            size.zip(now).is_some_and(|(size, now)| !drops || size.likely() != now.size);
+        let may_wait = is_evident && self.waiters.is_empty();
         let is_put_off = move |check: &Self| may_wait && check.refresher.is_asked_for(&check.file);
         if is_put_off(&self) {
             return;
         }
         self.refresher.kernel.clone().aside(move |kernel| {
-            let mapped = self.refresher.volume.mapped();
-            if mapped.is_mapped(self.file.ino) {
-                mapped.reads.wait();
-            }
             // Either this finds a request for attributes, or that finds the notification.
-            self.file.lock().is_notifying = true;
-            let notifies = !is_put_off(&self) && !kernel.last_pages.is_ending();
-            if notifies {
+            let notifying = self.file.notifying();
+            if !is_put_off(&self) && !kernel.last_pages.is_ending() {
                 self.notify(found, drops);
             }
-            let mut state = self.file.lock();
-            state.is_notifying = false;
-            state.notified = notifies.then(Instant::now).or(state.notified);
-            drop(state);
+            drop(notifying);
             drop(self);
         });
     }
 
     /// Blocks while pages are locked.
     fn notify(&self, found: Found, drops: bool) {
-        if drops {
-            self.file.lock().begin_drop();
-            let is_dropped = self.refresher.kernel.drop_now(INodeNo(self.file.ino.0), (0, 0));
-            self.file.lock().end_drop(is_dropped);
-            if !is_dropped {
-                return;
-            }
-        }
+        let is_dropped = !drops || self.drop_stale_pages();
         let grown = found.attributes.zip(found.last);
-        let is_done = grown.is_none_or(|(now, last)| self.grow(now.size, last));
+        let is_done = is_dropped && grown.is_none_or(|(now, last)| self.grow(now.size, last));
         let mut state = self.file.lock();
-        (state.seen, state.watch) =
-            (found.attributes, found.watch.filter(|_| is_done).map(Arc::new));
+        state.has_unknown_pages |= !is_dropped;
+        state.seen = found.attributes.filter(|_| is_dropped);
+        state.watch = found.watch.filter(|_| is_done).map(Arc::new);
+    }
+
+    fn drop_stale_pages(&self) -> bool {
+        let (refresher, file) = (&self.refresher, &self.file);
+        let patience = if self.waiters.is_empty() { TICK } else { READ_PATIENCE };
+        if refresher.volume.mapped().is_mapped(file.ino) && !file.lock().has_unknown_pages {
+            return refresher.drop_pages(file, refresher.stale_pages(file), patience);
+        }
+        file.lock().begin_drop();
+        let is_dropped = refresher.drop_pages(file, [ALL], patience);
+        file.lock().end_drop(is_dropped);
+        is_dropped
     }
 
     /// Raises the kernel's size. Only storing a byte does that.
@@ -190,8 +184,8 @@ impl Check {
             return false;
         };
         // If the kernel knows of that byte, a mapping may have changed it.
-        if known.told.is_some_and(|(told, _)| told >= size) && volume.mapped().is_mapped(ino) {
-            self.file.lock().needs_stat = true;
+        if known.likely() >= size && volume.mapped().is_mapped(ino) {
+            self.file.lock().untold_size = Some(size);
             return true;
         }
         volume.follow_kernel(ino.0, |pages| pages.written(size));

@@ -1,9 +1,9 @@
 //! Keeps later calls from overtaking a change that has no answer.
 //!
 //! A change that timed out or was cancelled may still be executed, also after later operations. So
-//! may one that failed because the client was revoked for a while, or got no blocks in time. It could
-//! undo what they did, so the next change first sends a [fence](bftfs_proto::client::How::Fenced).
-//! So does the next open, if the operation frees files.
+//! may one that failed because the client was revoked for a while, or got no blocks in time. It
+//! could undo what they did, so the next change first sends a
+//! [fence](bftfs_proto::client::How::Fenced). So does the next open, if the operation frees files.
 
 use bftfs_fs::Operation;
 use bftfs_proto::client::Failure;
