@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use bftfs_certs::{ClusterPlan, Subject, add_client, cluster_path, init_at_level, leaf_paths};
+use bftfs_certs::{ClusterPlan, Subject, cluster_path, init_at_level, leaf_paths};
 use bftfs_client::ClientHandle;
 use bftfs_dev::free_ports;
 use bftfs_fs::{Call, Credentials, Errno, LEVEL, Operation, Outcome, ROOT, decode_outcome};
@@ -61,6 +61,18 @@ mod tools;
 
 /// Nothing takes longer than this, even on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
+
+/// Lists a further client in the cluster file, for the next start of the replicas.
+fn add_client(dir: &Path, name: &str, days: u32) -> anyhow::Result<bftfs_proto::types::ClientId> {
+    bftfs_certs::make_client(dir, name, days)?;
+    let key = bftfs_certs::key_of_client(&leaf_paths(dir, &Subject::Client(name.into())).0, name)?;
+    let mut file = bftfs_config::ClusterFile::load(&cluster_path(dir))?;
+    let id = bftfs_proto::types::ClientId(u32::try_from(file.clients.len())? + 1);
+    let member = bftfs_config::cluster_file::ClientMember { name: name.into(), key, admin: false };
+    file.clients.insert(id, member);
+    std::fs::write(&file.path, file.to_toml())?;
+    Ok(id)
+}
 
 /// A cluster of processes. They are killed when it is dropped.
 struct Cluster {
@@ -246,16 +258,6 @@ fn a_killed_backup_catches_up_and_answers_again() {
 }
 
 #[test]
-fn a_client_is_added_while_the_cluster_runs() {
-    let cluster = Cluster::start(4);
-    mkdir(&cluster.client("alice"), "shared").unwrap();
-    add_client(cluster.dir.path(), "carol", 1).unwrap();
-    let carol = cluster.client("carol");
-    assert!(lookup(&carol, "shared").is_ok());
-    mkdir(&carol, "hers").unwrap();
-}
-
-#[test]
 fn a_replica_reports_its_status_and_stops_on_sigterm() {
     let mut cluster = Cluster::start(1);
     let client = cluster.client("alice");
@@ -267,8 +269,8 @@ fn a_replica_reports_its_status_and_stops_on_sigterm() {
     assert_eq!((number("id"), number("view"), number("primary")), (0, 0, 0));
     assert!(number("last_executed") >= 2, "a session and a directory");
     assert!(number("fsyncs") >= 2);
-    assert!((364..=365).contains(&number("certificate_days")), "it was made now, for a year");
-    assert!(matches!(status["certificates"]["client 1"].as_u64(), Some(364 | 365)), "{status}");
+    assert!(number("certificate_days") > 36_000, "it lasts");
+    assert!(status["certificates"]["client 1"].as_u64() > Some(36_000), "{status}");
     assert!(status["certificates"]["CA"].as_u64() > Some(365), "{status}");
     for name in ["messages_sent", "messages_received", "bytes_sent", "bytes_received", "cpu_us"] {
         assert!(number(name) > 0, "{name}");

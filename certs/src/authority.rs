@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use bftfs_config::cluster_file::is_client_name;
 use bftfs_config::identity::{Certificate, load_chain, parse_key};
 use bftfs_proto::auth::{PublicKey, Signer};
-use bftfs_proto::types::{ClientId, ReplicaId};
+use bftfs_proto::types::ReplicaId;
 use ed25519_dalek::pkcs8::spki::der::pem::LineEnding;
 use ed25519_dalek::pkcs8::{EncodePrivateKey as _, KeypairBytes};
 use ed25519_dalek::{Signer as _, SigningKey};
@@ -15,7 +15,7 @@ use rcgen::{
     KeyUsagePurpose, PKCS_ED25519, PublicKeyData, SignatureAlgorithm,
 };
 
-use crate::{CertsError, DAYS_MAX, client_ids, files, leaf_paths};
+use crate::{CertsError, DAYS_MAX, files, leaf_paths};
 
 /// The CA's certificate, in the cluster's directory.
 pub(crate) const CA_CERTIFICATE: &str = "ca.crt";
@@ -23,8 +23,6 @@ pub(crate) const CA_CERTIFICATE: &str = "ca.crt";
 pub(crate) const CA_KEY: &str = "ca.key";
 /// The last line of each certificate in a file.
 const PEM_END: &str = "-----END CERTIFICATE-----";
-/// Days for which a CA is valid: longer than any certificate that it signs.
-const CA_DAYS: u32 = DAYS_MAX;
 /// Certificates are valid from some time before their creation, because clocks differ.
 pub const BACKDATING: Duration = Duration::from_secs(3600);
 
@@ -245,7 +243,7 @@ impl Authority {
     fn generate(cluster: &str) -> Result<(Self, String, String), CertsError> {
         let of = format!("the CA of {cluster}");
         let mut params = params(&format!("bftfs CA of {cluster}"));
-        Period::days(CA_DAYS)?.apply(&mut params);
+        Period::days(DAYS_MAX)?.apply(&mut params);
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let key = Key::generate()?;
@@ -277,25 +275,11 @@ impl Authority {
         key: &impl PublicKeyData,
         period: Period,
     ) -> Result<String, CertsError> {
-        self.issue_with_id(cluster, subject, key, period, None)
-    }
-
-    fn issue_with_id(
-        &self,
-        cluster: &str,
-        subject: &Subject,
-        key: &impl PublicKeyData,
-        period: Period,
-        id: Option<ClientId>,
-    ) -> Result<String, CertsError> {
         let name = match subject {
             Subject::Replica(id) => format!("bftfs replica {id} of {cluster}"),
             Subject::Client(name) => format!("bftfs client {name} of {cluster}"),
         };
         let signed = leaf_params(&name, subject, period).and_then(|mut params| {
-            if let Some(name) = id.map(client_ids::dns_name) {
-                params.subject_alt_names.push(rcgen::SanType::DnsName(name.try_into()?));
-            }
             params.use_authority_key_identifier_extension = true;
             params.signed_by(key, &self.issuer)
         });
@@ -316,8 +300,7 @@ impl Authority {
     ) -> Result<(), CertsError> {
         let (path, _) = leaf_paths(dir, subject);
         let key = Known(Certificate::load(&path)?.key);
-        let id = client_ids::allotted_id(&path);
-        let certificate = self.issue_with_id(cluster, subject, &key, period, id)?;
+        let certificate = self.issue(cluster, subject, &key, period)?;
         files::replace(&path, &certificate, files::PUBLIC)
     }
 
@@ -332,20 +315,8 @@ impl Authority {
         subject: &Subject,
         period: Period,
     ) -> Result<PublicKey, CertsError> {
-        self.make_leaf_with_id(dir, cluster, subject, period, None)
-    }
-
-    /// The same with the id that is set aside for a client.
-    pub(crate) fn make_leaf_with_id(
-        &self,
-        dir: &Path,
-        cluster: &str,
-        subject: &Subject,
-        period: Period,
-        id: Option<ClientId>,
-    ) -> Result<PublicKey, CertsError> {
         let key = Key::generate()?;
-        let certificate = self.issue_with_id(cluster, subject, &key, period, id)?;
+        let certificate = self.issue(cluster, subject, &key, period)?;
         let (certificate_path, key_path) = leaf_paths(dir, subject);
         files::make_dir(&dir.join(subject.dir()))?;
         files::create(&key_path, &key.pem(), files::PRIVATE)?;

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use anyhow::Context as _;
 use bftfs_certs::{
-    ClusterPlan, Refounding, former_cluster_path, init_like, init_with_hosts, keeps_ca,
+    ClusterPlan, DAYS_MAX, Refounding, former_cluster_path, init_like, init_with_hosts, keeps_ca,
     metadata_bound,
 };
 use bftfs_config::cluster_file::{ClusterFile, Durability};
@@ -39,7 +39,7 @@ pub(crate) struct Init {
     #[arg(long, value_enum, default_value_t)]
     durability: Durability,
     /// Days until the certificates expire
-    #[arg(long, default_value_t = 365, value_parser = parse_days)]
+    #[arg(long, default_value_t = DAYS_MAX, value_parser = parse_days)]
     days: u32,
     /// Maximum size of all files, such as 200M or 1T. Each replica's disk needs twice as much
     /// and 1G, because replaced data is removed later

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
 use bftfs_certs::joint::{self, Founding, fingerprint, is_waiting};
-use bftfs_certs::{cluster_path, former_cluster_path};
+use bftfs_certs::{DAYS_MAX, cluster_path, former_cluster_path};
 use bftfs_config::cluster_file::{ClusterFile, Durability};
 use bftfs_config::hosts::{Host, Hosts, Place};
 use bftfs_config::identity::Certificate;
@@ -30,7 +30,7 @@ pub(crate) struct Machine {
     #[arg(long, default_value = DIR)]
     pub(crate) dir: PathBuf,
     /// Days of validity that its certificates state. A joint cluster ignores their dates
-    #[arg(long, default_value_t = 365, value_parser = parse_days)]
+    #[arg(long, default_value_t = DAYS_MAX, value_parser = parse_days)]
     pub(crate) days: u32,
 }
 

@@ -4,7 +4,6 @@
 //! ```text
 //! DIR/cluster.toml            what every replica and client reads
 //! DIR/ca.crt, DIR/ca.key      the cluster's CA; only `client` needs the key again
-//! DIR/last-client-id          the last id that a client got after `init`
 //! DIR/replica-N/              replica.crt, replica.key, and copies of cluster.toml and ca.crt
 //! DIR/client-NAME/            client.crt, client.key, and the same copies
 //! ```
@@ -12,7 +11,6 @@
 //! So the directory of a member is all that its machine needs.
 
 mod authority;
-mod client_ids;
 mod error;
 mod files;
 mod follow;
@@ -25,10 +23,9 @@ pub mod restoring;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
-use bftfs_config::cluster_file::{
-    ClientMember, ClusterFile, ReplicaMember, client_entry, is_client_name,
-};
+use bftfs_config::cluster_file::{ClientMember, ClusterFile, ReplicaMember, is_client_name};
 use bftfs_config::hosts::Hosts;
 use bftfs_config::identity::{Certificate, dns_names, is_signed_by};
 use bftfs_features as _;
@@ -39,13 +36,12 @@ use bftfs_proto::members::Members;
 use bftfs_proto::types::{ClientId, ReplicaId};
 
 pub use authority::{Authority, BACKDATING, Key, Period, Subject};
-pub use client_ids::allotted_id;
 pub use error::CertsError;
 pub use follow::follow;
 pub use like::{Refounding, former_cluster_path, former_cluster_paths, init_like, keeps_ca};
 pub use plan::{ClusterPlan, metadata_bound};
 
-/// Maximum number of days for which a certificate is valid.
+/// Maximum number of days for which a certificate is valid, and the default.
 pub const DAYS_MAX: u32 = 36_500;
 
 /// The name of the first administrator, a client of every cluster.
@@ -128,28 +124,6 @@ fn new_id(level: u32) -> Result<Digest, CertsError> {
     Ok(cluster_id(authority::random()?, level))
 }
 
-/// Adds a client: its certificate, its key and its entry in the cluster file. Running replicas read
-/// the file again when they meet an unknown key.
-///
-/// # Errors
-/// If the client exists already, if the cluster file breaks a rule, or if the disk fails.
-pub fn add_client(dir: &Path, name: &str, days: u32) -> Result<ClientId, CertsError> {
-    check_name(name)?;
-    let period = Period::days(days)?;
-    let _lock = files::lock(dir)?;
-    let (file, text) = (load_owned(dir)?, files::read(&cluster_path(dir))?);
-    if file.clients.values().any(|client| client.name == name) {
-        return Err(CertsError::ClientExists(name.into()));
-    }
-    let id = client_ids::next(dir, &file)?;
-    let authority = Authority::load(dir, &file.name)?;
-    let key = authority.make_leaf(dir, &file.name, &Subject::Client(name.into()), period)?;
-    let text = text + &client_entry(id, &ClientMember { name: name.into(), key, admin: false });
-    client_ids::record(dir, id)?;
-    publish(dir, &text)?;
-    Ok(id)
-}
-
 /// Reads the cluster file of one owner.
 fn load_owned(dir: &Path) -> Result<ClusterFile, CertsError> {
     let file = ClusterFile::load(&cluster_path(dir))?;
@@ -186,6 +160,15 @@ pub fn subjects(dir: &Path) -> Result<Vec<Subject>, CertsError> {
     Ok(subjects)
 }
 
+/// Whether this is a client in `dir` whose certificate has expired. That may be how its access was
+/// meant to end.
+#[must_use]
+pub fn has_lapsed(dir: &Path, subject: &Subject) -> bool {
+    let certificate = Certificate::load(&leaf_paths(dir, subject).0);
+    matches!(subject, Subject::Client(_))
+        && certificate.is_ok_and(|it| it.validity.days_left(SystemTime::now()) < 0)
+}
+
 /// Replaces the certificates of some members in `dir` with new ones for the same keys. Running
 /// processes use the new certificate from the next connection on.
 ///
@@ -218,7 +201,7 @@ pub fn check_renewed(dir: &Path) -> Result<(), CertsError> {
     let newest = Certificate::load(&dir.join(authority::CA_CERTIFICATE))?.key;
     for member in subjects(dir)? {
         let (path, _) = leaf_paths(dir, &member);
-        if !is_signed_by(&path, &newest)? {
+        if !is_signed_by(&path, &newest)? && !has_lapsed(dir, &member) {
             let why = "is of the old CA: run `bftfs-certs renew`, and install the certificates \
                        first. If that member has left, remove its directory";
             return Err(CertsError::unusable(&path, why));
@@ -260,19 +243,18 @@ pub fn replace_key(dir: &Path, name: &str, days: u32) -> Result<bool, CertsError
     let mut file = load_owned(dir)?;
     let authority = Authority::load(dir, &file.name)?;
     let subject = Subject::Client(name.into());
-    let id = allotted_id(&leaf_paths(dir, &subject).0);
     let own = dir.join(subject.dir());
     // It may be lost with the key.
     if own.exists() || file.clients.values().all(|member| member.name != name) {
         files::set_aside(&own)?;
     }
-    let key = authority.make_leaf_with_id(dir, &file.name, &subject, period, id)?;
+    let key = authority.make_leaf(dir, &file.name, &subject, period)?;
     let Some(member) = file.clients.values_mut().find(|member| member.name == name) else {
         copy_ca(dir, &subject)?;
         return Ok(false);
     };
-    let old = std::mem::replace(&mut member.key, key);
-    publish(dir, &replace_digits(dir, &Digest(old.0), &Digest(key.0))?)?;
+    member.key = key;
+    publish(dir, &file.to_toml_with(&file.hosts()))?;
     Ok(true)
 }
 
@@ -418,9 +400,7 @@ pub fn make_client(dir: &Path, name: &str, days: u32) -> Result<(), CertsError> 
     }
     let authority = Authority::load(dir, &file.name)?;
     let subject = Subject::Client(name.into());
-    let id = client_ids::next(dir, &file)?;
-    authority.make_leaf_with_id(dir, &file.name, &subject, period, Some(id))?;
-    client_ids::record(dir, id)?;
+    authority.make_leaf(dir, &file.name, &subject, period)?;
     copy_ca(dir, &subject)
 }
 

@@ -13,7 +13,7 @@ use std::sync::atomic::AtomicBool;
 use anyhow::{Context as _, bail};
 use bftfs_certs::restoring::NewKeys;
 use bftfs_certs::{
-    Subject, add_client, check_renewed, cluster_path, finish_new_ca, former_cluster_path,
+    DAYS_MAX, Subject, check_renewed, cluster_path, finish_new_ca, former_cluster_path, has_lapsed,
     leaf_paths, make_client, new_ca, renew, renew_id, replace_key, replace_replica, subjects,
 };
 use bftfs_config::cluster_file::ClusterFile;
@@ -48,21 +48,17 @@ enum Command {
     Request(joint_commands::Request),
     /// Create the directory of a cluster of one owner: CA, certificates, keys and cluster file
     Init(init_command::Init),
-    /// Add a client to a cluster of one owner, also while it runs. Give --unlisted or --yes
+    /// Create the key and certificate of one owner's client, which `bftfs-node admin add` admits
     Client {
         /// The cluster's directory
         #[arg(long)]
         dir: PathBuf,
         /// Days until its certificate expires
-        #[arg(long, default_value_t = 365, value_parser = parse_days)]
+        #[arg(long, default_value_t = DAYS_MAX, value_parser = parse_days)]
         days: u32,
-        /// Leave the client out of the cluster file. An administrator admits it with an access rule
-        /// (`bftfs-node admin add`)
-        #[arg(long)]
+        /// Has no effect: only `init` lists clients in the cluster file
+        #[arg(long, hide = true)]
         unlisted: bool,
-        /// Give the client an entry in the cluster file, and with it all files, as any user
-        #[arg(long, conflicts_with = "unlisted")]
-        yes: bool,
         /// The client's name
         name: String,
     },
@@ -73,9 +69,10 @@ enum Command {
         #[arg(long, default_value = joint_commands::DIR)]
         dir: PathBuf,
         /// Days until they expire
-        #[arg(long, default_value_t = 365, value_parser = parse_days)]
+        #[arg(long, default_value_t = DAYS_MAX, value_parser = parse_days)]
         days: u32,
-        /// The owners, such as replica-0 or client-alice [default: all in the directory]
+        /// The owners, such as replica-0 or client-alice [default: all in the directory, but for
+        /// clients whose certificates have expired]
         members: Vec<String>,
     },
     /// Replace the CA while the cluster runs, because its key was stolen or it expires. Says what
@@ -94,7 +91,7 @@ enum Command {
         #[arg(long)]
         dir: PathBuf,
         /// Days until its certificate expires
-        #[arg(long, default_value_t = 365, value_parser = parse_days)]
+        #[arg(long, default_value_t = DAYS_MAX, value_parser = parse_days)]
         days: u32,
         /// The client's name
         name: String,
@@ -106,7 +103,7 @@ enum Command {
         #[arg(long, default_value = joint_commands::DIR)]
         dir: PathBuf,
         /// Days until its certificate expires
-        #[arg(long, default_value_t = 365, value_parser = parse_days)]
+        #[arg(long, default_value_t = DAYS_MAX, value_parser = parse_days)]
         days: u32,
         /// The IP address or host name of the new machine, and :PORT if the port is not 4800
         /// [default: the present address, if there is one]
@@ -199,18 +196,7 @@ fn run_other(command: Command) -> anyhow::Result<()> {
             show(&init.dir, &file);
             print!("{steps}");
         }
-        Command::Client { dir, days, unlisted: true, name, .. } => unlisted(&dir, days, &name)?,
-        Command::Client { yes: false, name, .. } => bail!(
-            "no client was added: say what access it gets. For a rule that an administrator \
-             gives:\n  bftfs-certs client ... --unlisted {name}\nFor all files, as any user \
-             including root:\n  bftfs-certs client ... --yes {name}"
-        ),
-        Command::Client { dir, days, name, .. } => {
-            let id = add_client(&dir, &name, days).context("no client was added")?;
-            let own = dir.join(Subject::Client(name.clone()).dir());
-            println!("added client {id} \"{name}\": {} is all that it needs", own.display());
-            println!("Copy {} to replicas on other machines", cluster_path(&dir).display());
-        }
+        Command::Client { dir, days, name, .. } => new_client(&dir, days, &name)?,
         Command::Renew { dir, days, members } => renew_some(&dir, days, &members)?,
         Command::NewCa { dir, finish } => replace_ca(&dir, finish)?,
         Command::NewKey { dir, days, name } => new_key(&dir, days, &name)?,
@@ -228,7 +214,7 @@ fn run_other(command: Command) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn unlisted(dir: &Path, days: u32, name: &str) -> anyhow::Result<()> {
+fn new_client(dir: &Path, days: u32, name: &str) -> anyhow::Result<()> {
     make_client(dir, name, days).context("no client was created")?;
     let own = dir.join(Subject::Client(name.into()).dir()).display().to_string();
     println!("created client \"{name}\"; an administrator admits it with");
@@ -292,7 +278,7 @@ fn new_key(dir: &Path, days: u32, name: &str) -> anyhow::Result<()> {
     println!("client \"{name}\" has a new key, {}", key.display());
     if listed {
         println!(
-            "{} has been updated: copy it to replicas on other machines",
+            "{} has been updated: replicas get it before their next start",
             cluster_path(dir).display()
         );
     }
@@ -359,6 +345,10 @@ fn renew_some(dir: &Path, days: u32, members: &[String]) -> anyhow::Result<()> {
         bail!("{} has no certificate of \"{unknown}\"", dir.display());
     }
     chosen.retain(|subject| members.is_empty() || members.contains(&subject.dir()));
+    for lapsed in chosen.extract_if(.., |it| members.is_empty() && has_lapsed(dir, it)) {
+        let (dir, name) = (dir.display(), lapsed.dir());
+        eprintln!("{name} stays expired. To let it in again: bftfs-certs renew --dir {dir} {name}");
+    }
     renew(dir, &chosen, days).context("not all certificates were renewed")?;
     for subject in &chosen {
         show_certificate(dir, subject);

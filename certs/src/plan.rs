@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use bftfs_config::cluster_file::Durability;
 use bftfs_proto::config::REPLICAS_MAX;
 
-use crate::{ADMIN, CertsError, check_name};
+use crate::{ADMIN, CertsError, DAYS_MAX, check_name};
 
 const METADATA_BYTES_MIN: u64 = 1 << 30;
 /// For an inode and its name.
@@ -67,7 +67,7 @@ impl ClusterPlan {
             hosts: vec![IpAddr::from([127, 0, 0, 1])],
             port: 4800,
             durability: Durability::Sync,
-            days: 365,
+            days: DAYS_MAX,
             capacity_bytes: 1 << 40,
             capacity_inodes: 1 << 24,
             memory_bytes: 1 << 30,

@@ -67,7 +67,7 @@ fn names_and_validity_are_explicit_and_distinct() {
         assert!(leaf.subject.contains("of dev"), "{}", leaf.subject);
         assert!(subjects.insert(leaf.subject));
         let days = (leaf.validity.to - leaf.validity.from) / 86_400;
-        assert_eq!(days, if name == "ca" { i64::from(DAYS_MAX) } else { 365 });
+        assert_eq!(days, i64::from(DAYS_MAX));
     }
 }
 
@@ -98,19 +98,14 @@ fn nothing_is_overwritten() {
 }
 
 #[test]
-fn a_client_is_added_and_the_rest_stays() {
+fn a_new_key_is_not_written_into_a_comment_that_quotes_the_old_one() {
     let dir = tempfile::tempdir().unwrap();
     let before = init(&plan(dir.path())).unwrap();
-    assert_eq!(before.administrators(), [ClientId(3)]);
-    assert_eq!(add_client(dir.path(), "carol", 30).unwrap(), ClientId(4));
-    let after = ClusterFile::load(&cluster_path(dir.path())).unwrap();
-    assert_eq!((&after.id, &after.replicas), (&before.id, &before.replicas));
-    assert_eq!(after.clients.len(), 4);
-    let carol = load(dir.path(), &Subject::Client("carol".into()));
-    assert_eq!(carol.require_client(&after).unwrap(), ClientId(4));
-    assert!(matches!(carol.require_client(&before), Err(IdentityError::Stranger { .. })));
-    let twice = add_client(dir.path(), "carol", 30).unwrap_err();
-    assert!(matches!(twice, CertsError::ClientExists(_)), "{twice}");
+    let old = before.clients[&ClientId(1)].key;
+    let text = format!("# Alice has {}\r\n{}", Digest(old.0), before.to_toml());
+    std::fs::write(&before.path, text).unwrap();
+    replace_key(dir.path(), "alice", 3).unwrap();
+    assert!(!ClusterFile::load(&before.path).unwrap().knows(&old));
 }
 
 #[test]
@@ -258,7 +253,7 @@ fn foreign_keys_and_expired_certificates_are_refused() {
     let authority = Authority::load(dir.path(), "dev").unwrap();
     let period = Period {
         from: std::time::UNIX_EPOCH,
-        to: std::time::SystemTime::now() - std::time::Duration::from_secs(60),
+        to: SystemTime::now() - std::time::Duration::from_secs(60),
     };
     authority.make_leaf(dir.path(), "dev", &Subject::Client("old".into()), period).unwrap();
     let (certificate, key) = leaf_paths(dir.path(), &Subject::Client("old".into()));
@@ -273,12 +268,10 @@ fn the_directory_of_a_member_is_all_that_it_needs() {
     let made = init(&ClusterPlan { hosts, ..plan(dir.path()) }).unwrap();
     let addresses: Vec<String> = made.replicas.iter().map(|r| r.address.to_string()).collect();
     assert_eq!(addresses, ["10.0.0.1:4800", "10.0.0.2:4800", "10.0.0.3:4800", "10.0.0.4:4800"]);
-    add_client(dir.path(), "carol", 30).unwrap();
-    let id = renew_id(dir.path()).unwrap().id;
     for subject in subjects(dir.path()).unwrap() {
         let own = dir.path().join(subject.dir());
         let file = ClusterFile::load(&cluster_path(&own)).unwrap();
-        assert_eq!((file.id, file.clients.len()), (id, 4), "{subject:?}");
+        assert_eq!((file.id, file.clients.len()), (made.id, 3), "{subject:?}");
         assert!(own.join("ca.crt").exists());
         load(dir.path(), &subject).principal(&file).unwrap();
     }

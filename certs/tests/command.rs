@@ -9,6 +9,11 @@ mod saved;
 
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use bftfs_certs::{Authority, Period, Subject, leaf_paths};
+use bftfs_config::identity::Certificate;
+use bftfs_proto::types::ReplicaId;
 
 fn certs(dir: &Path, arguments: &[&str]) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_bftfs-certs"));
@@ -23,17 +28,39 @@ fn done(dir: &Path, arguments: &[&str]) -> String {
 }
 
 #[test]
-fn a_client_gets_all_files_only_on_request() {
+fn a_later_client_gets_no_entry_in_the_cluster_file() {
     let dir = tempfile::tempdir().unwrap();
-    done(dir.path(), &["init"]);
-    let output = certs(dir.path(), &["client", "carol"]);
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(!output.status.success() && said.contains("--unlisted carol"), "{said}");
-    assert!(!dir.path().join("client-carol").exists());
-    assert_eq!(certs(dir.path(), &["client", "erin", "--yes"]).stderr, b"");
+    let before = done(dir.path(), &["init"]);
+    assert!(done(dir.path(), &["client", "carol"]).contains("admin ... add carol"));
     done(dir.path(), &["client", "dave", "--unlisted"]);
-    let listed = done(dir.path(), &["show"]);
-    assert!(listed.contains("\"erin\"") && !listed.contains("\"dave\""), "{listed}");
+    assert!(before.ends_with(&done(dir.path(), &["show"])));
+}
+
+#[test]
+fn certificates_last_unless_told_otherwise_and_an_expired_client_stays_out() {
+    let top = tempfile::tempdir().unwrap();
+    let dir = top.path();
+    done(dir, &["init", "--days", "365"]);
+    let authority = Authority::load(dir, "dev").unwrap();
+    let (alice, replica) = (Subject::Client("alice".into()), Subject::Replica(ReplicaId(0)));
+    for subject in [&alice, &replica] {
+        let past = Period { from: UNIX_EPOCH, to: SystemTime::now() - Duration::from_mins(1) };
+        authority.renew(dir, "dev", subject, past).unwrap();
+    }
+    for line in ["new-ca", "client carol", "client guest --days 7"] {
+        done(dir, &Vec::from_iter(line.split(' ')));
+    }
+    let years = |subject: &Subject| {
+        let validity = Certificate::load(&leaf_paths(dir, subject).0).unwrap().validity;
+        (validity.days_left(SystemTime::now()) + 1) / 365
+    };
+    assert_eq!(["carol", "guest"].map(|name| years(&Subject::Client(name.into()))), [100, 0]);
+    let said = String::from_utf8(certs(dir, &["renew"]).stderr).unwrap();
+    assert!(said.starts_with("client-alice stays expired"), "{said}");
+    assert_eq!([&alice, &replica].map(years), [0, 100]);
+    done(dir, &["new-ca", "--finish"]);
+    done(dir, &["renew", "client-alice"]);
+    assert_eq!(years(&alice), 100);
 }
 
 #[test]
@@ -109,12 +136,11 @@ fn host_names_stay_in_every_copy_of_the_cluster_file_until_their_replica_moves()
     };
     let shown = done(dir.path(), &["init", "--host", "localhost"]);
     assert!(shown.contains("replica 3 at 127.0.0.1:4803 (localhost), key"), "{shown}");
-    done(dir.path(), &["client", "carol", "--yes"]);
-    done(dir.path(), &["new-id"]);
+    done(dir.path(), &["new-key", "alice"]);
     let moved = certs(dir.path(), &["replica", "1", "--address", "localhost:4900"]);
     let said = String::from_utf8_lossy(&moved.stderr);
     assert!(moved.status.success() && said.contains("localhost is 127.0.0.1 now"), "{said}");
-    assert_eq!(["", "client-carol", "replica-0", "replica-1"].map(names), [4, 4, 4, 3]);
+    assert_eq!(["", "client-alice", "replica-0", "replica-1"].map(names), [4, 4, 4, 3]);
 }
 
 #[test]
@@ -146,17 +172,4 @@ fn a_refused_init_leaves_nothing() {
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "{wrong:?}");
     }
     done(dir.path(), &["init"]);
-}
-
-#[test]
-fn a_listed_client_gets_no_id_that_an_unlisted_one_may_have() {
-    let dir = tempfile::tempdir().unwrap();
-    done(dir.path(), &["init"]);
-    // Release 0.2.0 set no id aside, and an administrator may have given it 3.
-    std::fs::create_dir(dir.path().join("client-old")).unwrap();
-    assert!(done(dir.path(), &["client", "bob", "--yes"]).starts_with("added client 4 "));
-    std::fs::remove_dir(dir.path().join("client-old")).unwrap();
-    done(dir.path(), &["client", "carol", "--unlisted"]);
-    std::fs::remove_dir_all(dir.path().join("client-carol")).unwrap();
-    assert!(done(dir.path(), &["client", "dave", "--yes"]).starts_with("added client 6 "));
 }

@@ -152,23 +152,15 @@ fn unknown_clients_are_refused() {
         for file in ["cluster.toml", "ca.crt", "ca.key"] {
             fs::copy(lab.cluster.dir().join(file), copy.join(file))?;
         }
-        bftfs_certs::add_client(&copy, "mallory", 1)?;
-        let mallory = copy.join("client-mallory");
+        bftfs_certs::replace_key(&copy, "dev", 1)?;
+        let mallory = copy.join("client-dev");
         let unknown = Mount {
             cluster: copy.join("cluster.toml"),
             certificate: mallory.join("client.crt"),
             key: mallory.join("client.key"),
             ..Mount::right(lab, "b")?
         };
-        unknown.refused(&["replica"])?;
-
-        // Once the replicas know it, it is welcome, without a restart.
-        bftfs_certs::add_client(lab.cluster.dir(), "late", 1)?;
-        let mut options = bftfs_dev::MountRequest::new(&lab.directory("late")?, MountMode::Strict);
-        options.client = Some("late".to_owned());
-        let mount = lab.cluster.mount(&options)?;
-        fs::write(mount.point().join("late"), "late")?;
-        mount.unmount()
+        unknown.refused(&["replica"])
     });
 }
 

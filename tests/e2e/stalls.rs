@@ -14,7 +14,7 @@ use rustix::fs::{CWD, Mode, mkfifoat};
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::lab::{Lab, refused, with_cluster};
+use crate::lab::{Lab, with_cluster};
 
 const PATIENCE: Duration = Duration::from_secs(120);
 const GAP: &str = "lines were dropped here";
@@ -94,23 +94,12 @@ fn hang(file: &Path) -> Result<()> {
 fn a_replica_serves_while_its_certificates_and_cluster_file_hang() {
     with_cluster(1, |lab| {
         let (dir, own) = (lab.cluster.dir(), lab.directory("own")?);
-        let mut certs = Command::new(find("bftfs-certs")?);
-        ensure!(
-            certs.args(["client", "--yes", "eve", "--dir"]).arg(dir).output()?.status.success()
-        );
         for name in ["cluster.toml", "ca.crt"] {
             fs::copy(dir.join(name), own.join(name))?;
             hang(&dir.join(name))?;
         }
         hang(&lab.cluster.replica_dir(0).join("replica.crt"))?;
 
-        // The replica does not know her key yet, so it looks into its cluster file.
-        let (file, keys) = (own.join("cluster.toml"), dir.join("client-eve"));
-        let [file, certificate, key, point] =
-            [file, keys.join("client.crt"), keys.join("client.key"), lab.directory("eve")?]
-                .map(|path| path.display().to_string());
-        let eve = ["--cluster", &file, "--cert", &certificate, "--key", &key, &point];
-        refused("bftfs-mount", &[&eve[..], &["--connect-timeout", "2s"]].concat())?;
         let request = MountRequest::new(&lab.directory("files")?, MountMode::Strict);
         let cluster_file = Some(own.join("cluster.toml"));
         let mount = lab.cluster.mount(&MountRequest { cluster_file, ..request })?;

@@ -303,7 +303,6 @@ impl Driver {
             }
             Event::Message(from, message) => self.step(Input::Message(from, message)),
             Event::BadFrame(from) => self.step(Input::BadFrame(from)),
-            Event::ClientAdded(id, key) => self.step(Input::Client(id, key)),
             Event::Silent(id) | Event::Disconnected(Principal::Replica(id)) => {
                 self.step(Input::Silent(id));
             }

@@ -251,35 +251,6 @@ fn yesterdays_certificates_are_due_although_the_timer_is_early() {
 }
 
 #[test]
-fn listed_and_admitted_clients_get_different_ids() {
-    let cluster = Cluster::start(1);
-    let dir = cluster.dir.path();
-    // The file of an administrator on another machine.
-    let old = dir.join("old.toml");
-    std::fs::copy(cluster_path(dir), &old).unwrap();
-    for (admitted, id, other) in [("carol", 3, "dave"), ("erin", 5, "frank")] {
-        make_client(dir, admitted, 1).unwrap();
-        let (certificate, _) = leaf_paths(dir, &Subject::Client(admitted.into()));
-        let add = ["add", admitted, "--certificate", certificate.to_str().unwrap()];
-        assert!(admin_with(&cluster, &old, "admin", &[&add[..], &ALL].concat()).status.success());
-        assert_eq!(listed(&cluster, admitted)["id"], id);
-        assert_eq!(add_client(dir, other, 1).unwrap().0, id + 1);
-    }
-}
-
-#[test]
-fn a_client_keeps_its_id_with_a_new_certificate_or_key() {
-    let cluster = Cluster::format(1, None, LEVEL);
-    let (dir, carol) = (cluster.dir.path(), [Subject::Client("carol".into())]);
-    let id = || bftfs_certs::allotted_id(&leaf_paths(dir, &carol[0]).0).map(|id| id.0);
-    make_client(dir, "carol", 1).unwrap();
-    bftfs_certs::renew(dir, &carol, 1).unwrap();
-    assert_eq!(id(), Some(3));
-    replace_key(dir, "carol", 1).unwrap();
-    assert_eq!(id(), Some(3));
-}
-
-#[test]
 fn a_revoked_client_gets_its_last_rule_from_the_log() {
     let cluster = Cluster::start(1);
     mkdir(&cluster.client("alice"), "hers").unwrap();
@@ -364,8 +335,9 @@ fn the_cluster_file_of_a_new_machine_changes_no_replica() {
 
 #[test]
 fn a_cluster_of_one_owner_is_guarded_on_request_and_logs_who_agreed() {
-    let cluster = Cluster::start(1);
+    let mut cluster = Cluster::format(1, None, LEVEL);
     add_client(cluster.dir.path(), "carol", 1).unwrap();
+    cluster.start_all();
     require_two_unguarded(&cluster);
     done(&cluster, &["capacity", "--bytes", "1G"]);
     let log = || serde_json::from_str::<Value>(&done(&cluster, &["log", "--json"])).unwrap();

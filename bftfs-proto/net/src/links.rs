@@ -33,7 +33,6 @@ use std::time::Duration;
 use bftfs_config::cluster_file::ClusterFile;
 use bftfs_config::identity::{Certificate, Identity, IdentityError};
 use bftfs_proto::Digest;
-use bftfs_proto::auth::PublicKey;
 use bftfs_proto::config::REPLICAS_MAX;
 use bftfs_proto::engine::To;
 use bftfs_proto::frame::Verified;
@@ -97,8 +96,6 @@ pub enum Event {
     /// This member refuses connections and reports that our access was revoked, or that this
     /// replica has another key now.
     Refused(Principal),
-    /// A client was added to the cluster file, or its key changed.
-    ClientAdded(ClientId, PublicKey),
 }
 
 /// Why the links cannot be set up.

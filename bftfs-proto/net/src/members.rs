@@ -1,13 +1,12 @@
-//! The owners of keys, updated from the cluster file and the agreed state while the cluster runs.
+//! The owners of keys, from the cluster file and from the agreed state.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::SystemTime;
 
-use bftfs_config::cluster_file::{ClusterFile, ClusterFileError};
+use bftfs_config::cluster_file::ClusterFile;
 use bftfs_config::identity::{Certificate, public_key};
-use bftfs_config::reread::Reread;
 use bftfs_proto::auth::PublicKey;
 use bftfs_proto::config::{CHAIN_STEPS_MAX, MESSAGE_STEPS_MAX};
 use bftfs_proto::members::Members as Replicas;
@@ -15,10 +14,7 @@ use bftfs_proto::message::Succession;
 use bftfs_proto::types::{ClientId, Principal, ReplicaId};
 use rustls::pki_types::CertificateDer;
 use tokio::sync::watch;
-use tracing::{info, warn};
-
-/// The cluster file is read again at most this often, regardless of how many unknown peers connect.
-const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
+use tracing::warn;
 
 /// A client's entry in the agreed state, which takes precedence over the cluster file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,8 +46,6 @@ struct State {
     standings: BTreeMap<ClientId, Standing>,
     /// They may be older than what this replica has answered before its restart.
     is_behind: bool,
-    added: Vec<(ClientId, PublicKey)>,
-    reloaded: Option<Instant>,
     /// The replicas whose chain begins too late for this node, and what to say about it.
     out_of_reach: BTreeMap<ReplicaId, String>,
     /// The certificate of the CA that each member has shown last.
@@ -89,12 +83,11 @@ impl State {
     }
 }
 
-/// The members, by key. An unknown key makes it read the file again.
+/// The members, by key.
 #[derive(Debug)]
 pub(crate) struct Members {
     state: Mutex<State>,
     count: watch::Sender<usize>,
-    reads: Reread<Result<ClusterFile, ClusterFileError>>,
 }
 
 impl Members {
@@ -103,12 +96,11 @@ impl Members {
         let replicas = replicas.map(|(id, member)| (member.key, Principal::Replica(ReplicaId(id))));
         let clients = file.clients.iter().map(|(id, member)| (member.key, Principal::Client(*id)));
         let keys = replicas.chain(clients).collect();
-        let (standings, added) = (BTreeMap::new(), Vec::new());
+        let standings = BTreeMap::new();
         let (file, count) = (file.clone(), watch::Sender::new(file.replicas.len()));
         let (out_of_reach, seen, is_behind) = (BTreeMap::new(), BTreeMap::new(), false);
-        let state =
-            State { file, keys, standings, is_behind, added, reloaded: None, out_of_reach, seen };
-        Self { state: Mutex::new(state), count, reads: Reread::new() }
+        let state = State { file, keys, standings, is_behind, out_of_reach, seen };
+        Self { state: Mutex::new(state), count }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -174,18 +166,13 @@ impl Members {
 
     /// Whether this certificate still lets a member in.
     pub(crate) fn is_of(&self, certificate: &CertificateDer<'_>, member: Principal) -> bool {
-        let owner = |key| self.state().find(&key).ok();
-        public_key(certificate).and_then(owner) == Some(member)
+        self.find(certificate) == Ok(member)
     }
 
     /// Returns the member that owns the key of this certificate.
     pub(crate) fn find(&self, certificate: &CertificateDer<'_>) -> Result<Principal, Unknown> {
         let key = public_key(certificate).ok_or(Unknown::Stranger)?;
-        let mut state = self.state();
-        if state.find(&key) == Err(Unknown::Stranger) {
-            self.reload(&mut state);
-        }
-        state.find(&key)
+        self.state().find(&key)
     }
 
     /// Notes the certificate with which a member has completed a handshake.
@@ -234,43 +221,5 @@ impl Members {
             standing.revoked || old.get(id).and_then(|before| before.key) != standing.key
         });
         changed.map(|(id, _)| *id).collect()
-    }
-
-    /// Returns the clients that were found in the file since the last call.
-    pub(crate) fn take_added(&self) -> Vec<(ClientId, PublicKey)> {
-        std::mem::take(&mut self.state().added)
-    }
-
-    /// Adds new clients and new keys of clients. Replicas are changed by administrators only, and
-    /// the file may be older than their last change. So are the clients of a joint cluster.
-    fn reload(&self, state: &mut State) {
-        let is_fresh = state.reloaded.is_some_and(|time| time.elapsed() < RELOAD_INTERVAL);
-        if is_fresh || state.file.is_joint() {
-            return;
-        }
-        state.reloaded = Some(Instant::now());
-        let file = match self.reads.get(&state.file.path, ClusterFile::load) {
-            Some(Ok(file)) => file,
-            Some(Err(error)) => return warn!("the changed cluster file is not used: {error}"),
-            None => return,
-        };
-        let known = &state.file;
-        let is_older = file.members.generation < known.members.generation;
-        if file.id != known.id || (!is_older && file.replicas != known.replicas) {
-            let path = known.path.display();
-            return warn!("{path} has other replicas: nothing is used of it before a restart");
-        }
-        for (id, member) in file.clients {
-            let principal = Principal::Client(id);
-            if state.keys.get(&member.key) != Some(&principal) {
-                info!("client {id} \"{}\" was added to the cluster file", member.name);
-                state.keys.retain(|_, other| *other != principal);
-                state.keys.insert(member.key, principal);
-                // The agreed state takes precedence.
-                if state.standings.get(&id).is_none_or(|standing| standing.key.is_none()) {
-                    state.added.push((id, member.key));
-                }
-            }
-        }
     }
 }

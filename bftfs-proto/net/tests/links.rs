@@ -23,7 +23,8 @@ mod timing;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bftfs_certs::{Authority, Period, Subject, add_client, make_client, renew};
+use bftfs_certs::{Authority, Period, Subject, make_client, renew};
+use bftfs_config::ClusterFile;
 use bftfs_config::identity::{Certificate, public_key};
 use bftfs_net::links::LinksError;
 use bftfs_net::{Event, Standing};
@@ -489,7 +490,8 @@ async fn a_new_ca_is_trusted_without_a_restart_and_then_alone() {
 async fn a_client_with_the_file_of_another_cluster_is_told() {
     let dir = Dir::new(1);
     let _zero = Node::replica(&dir, 0);
-    bftfs_certs::renew_id(dir.path()).unwrap();
+    let other = ClusterFile { id: Digest([7; 32]), ..dir.file() };
+    std::fs::write(&other.path, other.to_toml()).unwrap();
     let alice = Node::client(&dir, "alice");
     support::until(|| {
         let failures = alice.links.failures();
@@ -557,19 +559,6 @@ async fn a_replica_gets_only_the_messages_of_its_wire_version() {
         alice.links.send(To::One(R0), &Message::Ask(Tag::Open(5)));
         assert_eq!(alice.links.counters().sent.into_keys().collect::<Vec<_>>(), kinds);
     }
-}
-
-#[tokio::test]
-async fn a_client_added_to_a_running_cluster_is_let_in() {
-    let dir = Dir::new(1);
-    let mut zero = Node::replica(&dir, 0);
-    let carol = add_client(dir.path(), "carol", 1).unwrap();
-    let mut mount = Node::client(&dir, "carol");
-    let key = dir.file().clients[&carol].key;
-    let added = next(&mut zero).await;
-    assert!(matches!(added, Event::ClientAdded(id, k) if id == carol && k == key), "{added:?}");
-    zero.connected(&[Principal::Client(carol)]).await;
-    mount.connected(&[R0]).await;
 }
 
 /// A client's entry in the agreed state.

@@ -204,7 +204,7 @@ fn no_mistake_costs_a_key() {
     refused(&east, &["request", "east"], "exists already");
     refused(&east, &["replica", "1"], "is the key of replica 0");
     refused(&east, &["replica", "0", "--address", "192.0.2.10:4800"], "is used twice");
-    for command in [&["client", "x", "--yes"][..], &["new-ca"], &["new-key", "east"]] {
+    for command in [&["client", "x"][..], &["new-ca"], &["new-key", "east"]] {
         refused(&east, command, "is of a joint cluster");
     }
 }

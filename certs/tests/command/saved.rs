@@ -21,7 +21,7 @@ fn an_owner_issues_certificates_and_ends_the_trust_in_an_old_ca() {
         done(dir, &["init"]);
         done(dir, &["client", "carol", "--unlisted"]);
         done(dir, &["new-ca"]);
-        for name in ["ca.key", "ca.crt", "cluster.toml", "last-client-id"] {
+        for name in ["ca.key", "ca.crt", "cluster.toml"] {
             let path = dir.join(name);
             fs::write(&path, form(&fs::read_to_string(&path).unwrap())).unwrap();
         }

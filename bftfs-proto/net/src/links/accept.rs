@@ -15,7 +15,7 @@ use tracing::{debug, warn};
 
 use super::closed::explain;
 use super::connection::{self, Connection};
-use super::{Code, Event, Shared, strangers};
+use super::{Code, Shared, strangers};
 use crate::failure::LinkError;
 use crate::members::Unknown;
 use crate::version::{SHOWING, chosen_name};
@@ -67,9 +67,6 @@ async fn serve(shared: Arc<Shared>, incoming: Incoming, mut slot: Slot) {
         }
         Err(reason) => return debug!("refused a connection from {address}: {reason}"),
     };
-    for (id, key) in shared.members.take_added() {
-        shared.events.send(Principal::Client(id), 0, Event::ClientAdded(id, key)).await;
-    }
     let identity =
         quic.peer_identity().and_then(|any| any.downcast::<Vec<CertificateDer<'_>>>().ok());
     let leaf = identity.as_ref().and_then(|chain| chain.first());

@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
-use bftfs_certs::{allotted_id, key_of_client};
-use bftfs_config::cluster_file::is_client_name;
+use bftfs_certs::key_of_client;
+use bftfs_config::cluster_file::{REFOUNDER_IDS, is_client_name};
 use bftfs_config::identity::Identity;
 use bftfs_fs::approvals::approved_level;
 use bftfs_fs::history::HistoryChange;
@@ -109,9 +109,7 @@ pub(super) fn add(session: &Session, add: &Add) -> anyhow::Result<()> {
     );
     ensure!(name.parse::<u32>().is_err(), "the name \"{name}\" would be taken for an id");
     let key = client_key(session, certificate, name)?;
-    // The users of a joint cluster make their certificates themselves.
-    let allotted = allotted_id(certificate).filter(|_| !session.file.is_joint());
-    let mut id = choose_id(session, &key, name, allotted)?;
+    let mut id = choose_id(session, &key, name)?;
     let file = certificate.display();
     options.require_reach(&format!("bftfs-node admin add {name} --certificate {file} ..."))?;
     let ((rule, is_missing), path) = (first_rule(session, options)?, options.subtree_path());
@@ -126,7 +124,7 @@ pub(super) fn add(session: &Session, add: &Add) -> anyhow::Result<()> {
         match change_client(session, &change, Some(key), Some(certificate), out) {
             // A concurrent command was first.
             Err(error) if error.is::<IdTaken>() => {
-                let next = choose_id(session, &key, name, allotted)?;
+                let next = choose_id(session, &key, name)?;
                 ensure!(next != id, IdTaken);
                 id = next;
             }
@@ -184,14 +182,9 @@ fn own_record(session: &Session, certificate: &Path) -> Option<RegisteredClient>
     Some(found.ok()?.client)
 }
 
-/// Returns the id of a client to be admitted: its own if it is already known or asked for, the
-/// one that was set aside for it, or a new one.
-fn choose_id(
-    session: &Session,
-    key: &PublicKey,
-    name: &str,
-    allotted: Option<ClientId>,
-) -> anyhow::Result<ClientId> {
+/// Returns the id of a client to be admitted: its own if it is already known or asked for, or a
+/// new one.
+fn choose_id(session: &Session, key: &PublicKey, name: &str) -> anyhow::Result<ClientId> {
     // In this order, a client that is being approved is in at least one of them.
     let (requests, clients) = (session.requests()?, &session.clients()?);
     let listed = match session.file.principal(key) {
@@ -214,7 +207,7 @@ fn choose_id(
     let is_new = |id: &ClientId| clients.iter().all(|known| known.id != *id);
     let asked: Vec<_> = requests.clients().filter(|(id, _)| is_new(id)).collect();
     let same = asked.iter().find(|(_, other)| *other == Some(*key)).map(|(id, _)| *id);
-    let mut free = allotted.filter(is_new).into_iter().chain(free_ids(clients));
+    let mut free = free_ids(clients);
     let next = || free.find(|id| asked.iter().all(|(other, _)| other != id));
     own.or(same).or_else(next).context("there are no more client ids")
 }
@@ -353,10 +346,11 @@ fn is_name_of_approval(id: ClientId, record: &RegisteredClient) -> bool {
 /// The ids that no client has: those after the highest one, and then the gaps. Whoever asks for a
 /// client can choose its id, so the highest one may be the last.
 fn free_ids(clients: &[KnownClient]) -> impl Iterator<Item = ClientId> {
-    let last = clients.iter().map(|known| known.id.0).max().unwrap_or(0);
-    let later = (last..=u32::MAX).skip(1).map(ClientId).take_while(|id| id.as_replica().is_none());
-    let gaps = (1..last).map(ClientId).filter(|id| clients.iter().all(|known| known.id != *id));
-    later.chain(gaps)
+    let is_usual = |id: &u32| !REFOUNDER_IDS.contains(id);
+    let last = clients.iter().map(|known| known.id.0).filter(is_usual).max().unwrap_or(0);
+    let later = (last..=u32::MAX).skip(1).take_while(|id| ClientId(*id).as_replica().is_none());
+    let gaps = (1..last).filter(|id| clients.iter().all(|known| known.id.0 != *id));
+    later.take_while(is_usual).chain(gaps.take_while(is_usual)).map(ClientId)
 }
 
 /// Translates the outcome of a change into a message.
@@ -397,6 +391,8 @@ mod tests {
     fn a_client_with_the_last_id_leaves_ids_for_others() {
         let next = |highest| free_ids(&known(&[(1, "a"), (highest, "b")])).next();
         assert_eq!(next(7), Some(ClientId(8)));
+        assert_eq!(next(REFOUNDER_IDS.start), Some(ClientId(2)));
+        assert_eq!(next(REFOUNDER_IDS.start - 1), Some(ClientId(2)));
         assert_eq!(next(ReplicaId(0).as_client().0 - 1), Some(ClientId(2)));
     }
 }

@@ -48,8 +48,8 @@ pub(crate) struct Admin {
 enum Command {
     /// List the clients and their access rules
     List,
-    /// Admit a client by its certificate (`bftfs-certs request`, or `bftfs-certs client
-    /// --unlisted`), and print what its user needs. --subtree, --uids and --gids are required;
+    /// Admit a client by its certificate (`bftfs-certs request`, or `bftfs-certs
+    /// client`), and print what its user needs. --subtree, --uids and --gids are required;
     /// within them, it may write unless --read-only is given
     Add(clients::Add),
     /// Change the access rule of a client. Options that are not given stay unchanged. To restore

@@ -25,7 +25,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, ensure};
 use bftfs_certs::{
-    ADMIN, BACKDATING, Subject, cluster_path, forget_keys, leaf_paths, replace_replica,
+    ADMIN, BACKDATING, DAYS_MAX, Subject, cluster_path, forget_keys, leaf_paths, replace_replica,
 };
 use bftfs_config::ClusterFile;
 use bftfs_config::identity::Certificate;
@@ -89,7 +89,7 @@ pub(crate) struct Refresh {
     #[arg(long, value_name = "ID")]
     ignore: Option<u32>,
     /// Days until the new certificates expire
-    #[arg(long, default_value_t = 365, value_parser = parse_days)]
+    #[arg(long, default_value_t = DAYS_MAX, value_parser = parse_days)]
     days: u32,
     /// Print a line of JSON for each replica that was refreshed
     #[arg(long)]

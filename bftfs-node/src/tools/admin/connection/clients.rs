@@ -103,6 +103,10 @@ fn find(mut clients: Vec<KnownClient>, which: &str) -> anyhow::Result<KnownClien
     let id = which.parse().ok().map(ClientId);
     let is_id = clients.iter().any(|known| Some(known.id) == id);
     clients.retain(|known| if is_id { Some(known.id) == id } else { known.client.name == which });
+    // After a restore, an administrator may have the name that it had under another id.
+    if clients.iter().any(|known| known.client.rule.is_some()) {
+        clients.retain(|known| known.client.rule.is_some());
+    }
     ensure!(
         clients.len() <= 1,
         "several clients have the name \"{which}\": give an id from `bftfs-node admin list`"
@@ -144,5 +148,12 @@ pub(crate) mod tests {
         let found = ["3", "west", "east", "4", "9", "north"]
             .map(|which| find(known(&all), which).ok().map(|known| known.id.0));
         assert_eq!(found, [Some(3), Some(3), None, Some(4), Some(5), None]);
+    }
+
+    #[test]
+    fn a_name_means_the_client_that_is_not_revoked() {
+        let mut all = known(&[(1, "east"), (2, "east"), (3, "east")]);
+        all[1].client.rule = Some(Rule::default());
+        assert_eq!(find(all, "east").unwrap().id, ClientId(2));
     }
 }
