@@ -256,8 +256,12 @@ fn restart_units(units: &[String]) -> anyhow::Result<()> {
 fn follow(dir: &Path, restored: &Path, fingerprint: Option<&str>) -> anyhow::Result<()> {
     let path = cluster_path(dir);
     let is_new = bftfs_certs::follow(&path, &dir.join("client.crt"), restored, fingerprint);
-    let when = if is_new.context("nothing was changed")? { "now" } else { "already" };
+    let is_new = is_new.context("nothing was changed")?;
+    let when = if is_new { "now" } else { "already" };
     println!("{} {when} has the id {}", path.display(), ClusterFile::load(&path)?.id);
+    if is_new {
+        println!("Mounts that wait for the former cluster now give EIO: unmount, and mount again");
+    }
     Ok(())
 }
 

@@ -9,7 +9,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use bftfs_dev::{MountMode, find, wait_until};
+use bftfs_dev::{MountMode, MountRequest, find, wait_until};
 use rustix::io::Errno;
 use rustix::process::Signal;
 
@@ -60,6 +60,30 @@ fn programs_outlast(time: Duration) {
         })?;
         ensure!(wait_until(HUNG, || !waits()), "the status still says that calls wait");
         Ok(())
+    });
+}
+
+/// The cluster file gets the id of a restored cluster, as from `bftfs-certs follow`.
+const RESTORED: &str = r#"
+    exec 3>>mnt/log
+    kill -STOP $replica; trap 'kill -CONT $replica' EXIT
+    cat mnt/absent 2>said & reader=$!
+    sed 's/^id = "......../id = "00000000/' cluster.toml >other; mv other cluster.toml
+    wait $reader || grep 'Input/output error' said
+    if echo late >&3; then false; fi
+    grep " $PWD/mnt " /proc/mounts
+"#;
+
+#[test]
+fn programs_get_eio_once_the_cluster_file_is_that_of_a_restored_cluster() {
+    with_cluster(1, |lab| {
+        let own = lab.cluster.beside("cluster.toml");
+        fs::copy(lab.cluster.cluster_file(), &own)?;
+        fs::copy(lab.cluster.dir().join("ca.crt"), own.with_file_name("ca.crt"))?;
+        let request = lab.cluster.mount_request("mnt", MountMode::Strict)?;
+        let mount = lab.cluster.mount(&MountRequest { cluster_file: Some(own), ..request })?;
+        bash(lab, &format!("replica={}{RESTORED}", lab.cluster.pids()[0]))?;
+        mount.unmount()
     });
 }
 

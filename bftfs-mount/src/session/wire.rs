@@ -127,6 +127,8 @@ pub(super) fn answer<T: Answer>(result: Result<Outcome, Failure>) -> Result<T, E
         Failure::Refused => Error::ACCESS,
         Failure::TooManySessions => Error::USERS,
         Failure::NotRead => Error::AGAIN,
+        // The log has said that once.
+        Failure::Superseded => Error::IO,
         other => {
             warn!("request failed: {other}");
             Error::IO

@@ -67,6 +67,8 @@ struct State<A: ?Sized> {
     driver_due: Mono,
     /// Since when a quorum is missing, as far as the log has been told.
     logged_wait: Option<Mono>,
+    /// See [`Connection::supersede`].
+    is_superseded: bool,
     host: ClientHost<A>,
 }
 
@@ -94,6 +96,7 @@ impl<A: AgreementClient + Send + 'static> Connection<A> {
             rescuer: None,
             driver_due: Mono(u64::MAX),
             logged_wait: None,
+            is_superseded: false,
             host,
         };
         let (wake, last_handle) = (Box::new(wake), AtomicU64::new(0));
@@ -110,6 +113,16 @@ impl<A: AgreementClient + Send + 'static> Connection<A> {
 impl Connection<Client> {
     pub(crate) fn client<T>(&self, read: impl FnOnce(&Client) -> T) -> T {
         read(&self.shared.state.lock().host.client)
+    }
+
+    /// Gives up all unsent changes, and fails all calls, now and later. Its inode numbers and caches
+    /// would be wrong in the cluster that has taken the place of its own.
+    pub(crate) fn supersede(&self) {
+        let (mut state, now) = self.lock();
+        state.is_superseded = true;
+        state.host.handle(now, ClientInput::Leave);
+        state.host.with_files(now, |files, cache| files.abandon(now.mono, cache));
+        self.finish(state);
     }
 }
 
@@ -329,8 +342,12 @@ impl<A: AgreementClient + Send + ?Sized + 'static> Connection<A> {
         let (mut state, now) = self.lock();
         state.last_ticket += 1;
         let ticket = state.last_ticket;
-        if let Some(result) = state.host.with_files(now, |files, of| input(files, now, ticket, of))
-        {
+        let result = if state.is_superseded {
+            Some(Err(Failure::Superseded))
+        } else {
+            state.host.with_files(now, |files, of| input(files, now, ticket, of))
+        };
+        if let Some(result) = result {
             self.finish(state);
             unnested(move || done(result));
         } else {

@@ -1,7 +1,7 @@
 //! The one task of a client: it joins the links and the timer to the [`Connection`].
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{PathBuf, absolute};
 use std::sync::Arc;
 use std::sync::mpsc::Sender;
 use std::time::Duration;
@@ -18,7 +18,8 @@ use bftfs_proto::message::Message;
 use bftfs_proto::types::{Mono, Now, Principal, ReplicaId};
 use tokio::sync::{Notify, mpsc};
 use tokio::task::coop::consume_budget;
-use tracing::{info, warn};
+use tokio::task::spawn_blocking;
+use tracing::{error, info, warn};
 
 use crate::{Connection, Readiness};
 
@@ -26,6 +27,8 @@ use crate::{Connection, Readiness};
 const EVENTS_MAX: usize = 64;
 /// How long a closing client waits for the replicas to close its session.
 const CLOSE_WAIT: Duration = Duration::from_secs(2);
+/// How often a client without a quorum reads its cluster file.
+const REREAD_PAUSE: Duration = Duration::from_secs(2);
 
 /// What a handle asks of the links.
 pub(crate) enum Job {
@@ -43,6 +46,8 @@ pub(crate) struct Driver {
     connected: BTreeSet<ReplicaId>,
     /// There was a quorum of connections, and there is none now.
     is_cut_off: bool,
+    /// Calls wait for a quorum, which may be connected.
+    do_calls_wait: bool,
     /// Those who wait for a quorum, with their deadlines.
     waiting: Vec<(Mono, Sender<Readiness>)>,
     /// For the next step of the host.
@@ -63,10 +68,12 @@ impl Driver {
         Self {
             connection,
             links,
-            file: (file.id, file.path.clone()),
+            // The program may change its working directory.
+            file: (file.id, absolute(&file.path).unwrap_or_else(|_| file.path.clone())),
             clock,
             connected: BTreeSet::new(),
             is_cut_off: false,
+            do_calls_wait: false,
             waiting: Vec::new(),
             inputs: Vec::new(),
             closing_until: None,
@@ -83,8 +90,9 @@ impl Driver {
         woken: Arc<Notify>,
     ) {
         let timer = tokio::time::sleep(Duration::ZERO);
-        tokio::pin!(timer);
-        let mut armed = Some(Mono(0));
+        let replaced = replacement(self.file.clone());
+        tokio::pin!(timer, replaced);
+        let (mut armed, mut is_current) = (Some(Mono(0)), true);
         while !self.is_over() {
             let mut is_due = false;
             tokio::select! {
@@ -93,6 +101,10 @@ impl Driver {
                 // Otherwise calls that fail at once, and are repeated, would starve the links.
                 () = woken.notified() => consume_budget().await,
                 () = &mut timer, if armed.is_some() => (armed, is_due) = (None, true),
+                () = &mut replaced, if is_current && (self.do_calls_wait || !self.has_quorum()) => {
+                    is_current = false;
+                    self.connection.supersede();
+                }
             }
             let due = self.step(is_due);
             self.answer_waiting();
@@ -172,7 +184,7 @@ impl Driver {
 
     /// Gives the host its inputs, and carries out what it wants. Returns when it is due next.
     fn step(&mut self, is_due: bool) -> Option<Mono> {
-        let Self { connection, links, file, inputs, is_session_closed, .. } = self;
+        let Self { connection, links, file, inputs, is_session_closed, do_calls_wait, .. } = self;
         let input = |host: &mut ClientHost, now: Now| {
             inputs.drain(..).for_each(|input| host.handle(now, input));
             if is_due {
@@ -181,6 +193,7 @@ impl Driver {
                 }
                 host.on_timeout(now);
             }
+            *do_calls_wait = host.quorum_missing_since().is_some();
         };
         connection.drive(input, |output| match output {
             ClientOutput::Send { to, message } => links.send(to, &message),
@@ -190,7 +203,7 @@ impl Driver {
                 links.follow(&members);
                 // The disk may be slow.
                 let (id, file) = file.clone();
-                tokio::task::spawn_blocking(move || ClusterFile::update_of(id, &file, &members));
+                spawn_blocking(move || ClusterFile::update_of(id, &file, &members));
             }
             // The connection has handled these.
             ClientOutput::Event(_) | ClientOutput::Complete { .. } => {}
@@ -221,6 +234,24 @@ impl Driver {
             answered: self.connected.iter().copied().collect(),
             missing: missing.map(|id| (id, why(id))).collect(),
             quorum: quorum(self.links.replicas()),
+        }
+    }
+}
+
+/// Ends when the cluster file has another id. Only that file is believed: nothing authenticates a
+/// peer of another cluster. One that is missing, malformed or hangs changes nothing.
+async fn replacement((id, path): (Digest, PathBuf)) {
+    loop {
+        tokio::time::sleep(REREAD_PAUSE).await;
+        let own = path.clone();
+        if let Ok(Ok(file)) = spawn_blocking(move || ClusterFile::load(&own)).await
+            && file.id != id
+        {
+            return error!(
+                "{} is now that of another cluster, so all calls fail, and unsent changes are \
+                 given up. Unmount and mount again, or restart this program",
+                path.display()
+            );
         }
     }
 }

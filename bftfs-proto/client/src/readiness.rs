@@ -36,7 +36,9 @@ impl Readiness {
 
 impl fmt::Display for Readiness {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let is_foreign = self.is_said_by_quorum(&LinkError::OtherCluster);
         match &self.answered[..] {
+            [] if is_foreign => f.write_str("the replicas say that they are of another cluster")?,
             [] => f.write_str("no replica answered")?,
             [one] => write!(f, "replica {one} answered")?,
             many => {
@@ -52,18 +54,18 @@ impl fmt::Display for Readiness {
             use LinkError::{Revoked, Stranger, Unsent, WrongId};
             matches!(why.error, Stranger | Revoked | WrongId(_) | Unsent(_))
         };
-        let is_unheard = self.answered.is_empty() && !self.missing.iter().any(is_refusal);
+        let is_unheard =
+            self.answered.is_empty() && !is_foreign && !self.missing.iter().any(is_refusal);
         if is_unheard {
             f.write_str(
                 ". Firewalls must pass UDP, not TCP. If the replicas have other addresses now, ask \
                  an administrator for a current cluster file",
             )?;
         }
-        if is_unheard || self.is_said_by_quorum(&LinkError::OtherCluster) {
+        if is_unheard || is_foreign {
             f.write_str(
-                ". If the cluster was restored, a user gives its new file to `bftfs-certs follow`. \
-                 A replica's machine runs `bftfs-certs prepare-restore` instead: see \
-                 docs/restore.md",
+                ". If the cluster was restored, give its new file to `bftfs-certs follow`, and \
+                 mount again: see docs/restore.md",
             )?;
         }
         Ok(())

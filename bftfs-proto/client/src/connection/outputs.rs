@@ -46,8 +46,9 @@ pub(super) fn take<A: AgreementClient + ?Sized>(
         }
     }
     if state.host.has_left() {
-        work.calls.extend(state.callers.drain().map(|(_, done)| (done, Err(Failure::Deadline))));
-        work.sends.extend(state.senders.drain().map(|(_, done)| (done, Err(Failure::Deadline))));
+        let failure = if state.is_superseded { Failure::Superseded } else { Failure::Deadline };
+        work.calls.extend(state.callers.drain().map(|(_, done)| (done, Err(failure))));
+        work.sends.extend(state.senders.drain().map(|(_, done)| (done, Err(failure))));
     }
     work
 }
@@ -57,7 +58,11 @@ pub(super) fn log_quorum<A: AgreementClient + ?Sized>(state: &mut State<A>, now:
     let (missing, seconds) = (state.host.quorum_missing_since(), |it| between(it, now).as_secs());
     match (std::mem::replace(&mut state.logged_wait, missing), missing) {
         (None, Some(since)) => {
-            warn!("waiting for a quorum of replicas: none has answered for {} s", seconds(since));
+            warn!(
+                "waiting for a quorum of replicas: none has answered for {} s. If a restore has \
+                 replaced the cluster, `bftfs-certs follow` ends the wait",
+                seconds(since)
+            );
         }
         (Some(since), None) if !state.host.has_left() => {
             info!("a quorum of replicas answers again, after {} s", seconds(since));
