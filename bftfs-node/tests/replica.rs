@@ -58,6 +58,8 @@ mod store;
 mod timing;
 #[path = "replica/tools.rs"]
 mod tools;
+#[path = "replica/waits.rs"]
+mod waits;
 
 /// Nothing takes longer than this, even on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);

@@ -213,7 +213,7 @@ fn an_approver_sees_what_is_asked_and_nothing_changes_before() {
         ask(lab, "snapshot schedule s --every 1h --keep 1w", &format!("1h, kept for 7d {old}"))?;
         ask(lab, "snapshot unschedule s", &format!("end the schedule \"s\" {old}"))?;
         let logged = "retain \"/a\" for 7y; append-only\n    asked for by admin, approved by dev";
-        has(&run(lab, "log")?, &[logged, "remove 2 snapshots: number "]);
+        has(&run(lab, "log")?, &[logged, "remove 2 snapshots: \"alone\" of 2"]);
         Ok(())
     });
 }

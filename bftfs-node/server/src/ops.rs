@@ -5,6 +5,7 @@ mod approvals;
 mod measure;
 mod members;
 pub(crate) mod organisations;
+mod recovery;
 mod report;
 mod room;
 pub(crate) mod stall;

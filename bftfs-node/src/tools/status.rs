@@ -87,6 +87,7 @@ struct SeenStore {
     damaged: u64,
     #[serde(default)]
     refused: u64,
+    repaired: u64,
     cold: Option<ColdReport>,
 }
 
@@ -184,6 +185,9 @@ impl Seen {
         self.store.cold.iter().for_each(|cold| cold_lines(cold, &mut line));
         if let damaged @ 1.. = self.store.damaged.saturating_sub(self.store.refused) {
             line("DAMAGED", format!("{damaged} blocks await repair"));
+        }
+        if let repaired @ 1.. = self.store.repaired {
+            line("repaired", format!("{repaired} damaged blocks since the start: check the disk"));
         }
         if let refused @ 1.. = self.store.refused {
             line("REFUSED", format!("{refused} blocks cannot be read from the bucket"));

@@ -20,6 +20,7 @@ use serde::Serialize;
 
 use super::members::{self, Faults, Holder};
 use super::organisations::Organisations;
+use super::recovery;
 use super::room::{LowRoom, Packs};
 use super::stall::Stall;
 use super::verdict::{Facts, Seat, Trouble, Verdict};
@@ -303,13 +304,14 @@ impl StatusReport {
     }
 
     fn why_unready(&self) -> Option<String> {
-        let ReplicaStatus { active, transferring, listening, diverged, .. } = &self.replica;
+        let ReplicaStatus { active, diverged, .. } = &self.replica;
         let lag = self.lag();
         let why = match () {
             () if *diverged => "its state differs from that of a quorum",
             () if self.awaits_room => "its disk is full until packs have gone cold",
-            () if listening.is_some() => "it recovers without its state and does not vote",
-            () if *transferring => "it fetches the state from other replicas",
+            () if let phase @ Some(_) = recovery::phase(&self.replica, &self.counters) => {
+                return phase;
+            }
             () if !self.hears_quorum() => "it hears fewer replicas than a quorum",
             () if self.stall.is_some() => {
                 "it waits for contents. Bring back a bucket or replica that has them, or see \

@@ -9,14 +9,18 @@ use tracing::warn;
 use super::series::{KEYS, Series};
 use crate::tools::owner::{as_owner, owner_can_write};
 
-/// Calls `take` as the replica's user if the directory is that user's. Nobody else is given the
-/// backups, since they have the files of all users.
+/// Calls `take` as the replica's user if the directory is that user's, or if there is a bucket
+/// instead. Nobody else is given the backups, since they have the files of all users.
 pub(super) fn taking<T>(
     series: &Series,
     (data, socket): (&Path, &Path),
     take: impl FnOnce() -> anyhow::Result<T>,
 ) -> anyhow::Result<T> {
-    let Some(dir) = series.place.directory() else { return take() };
+    let Some(dir) = series.place.directory() else {
+        let needed = [data, socket, &std::env::temp_dir()];
+        let switches = other_user(data).is_some() && owner_can_write(data, &needed);
+        return if switches { as_owner(data, take) } else { take() };
+    };
     let whole = absolute(dir)?;
     let nearest = whole.ancestors().find(|it| it.exists()).unwrap_or(dir);
     let Some(user) = other_user(nearest).filter(|user| other_user(data) == Some(*user)) else {

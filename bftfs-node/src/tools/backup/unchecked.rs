@@ -19,7 +19,10 @@ pub(super) fn is_unchecked(why: &anyhow::Error) -> bool {
         cause.is::<Unchecked>()
             || cause.is::<ScratchError>()
             || cause.downcast_ref().is_some_and(is_refusal)
-            || matches!(cause.downcast_ref(), Some(Unproven::TooOld { .. } | Unproven::Forgotten))
+            || matches!(
+                cause.downcast_ref(),
+                Some(Unproven::Foreign { .. } | Unproven::TooOld { .. } | Unproven::Forgotten)
+            )
     })
 }
 

@@ -89,6 +89,9 @@ pub(super) fn explain(error: &ConnectionError) -> LinkError {
             return LinkError::Stranger;
         }
         ConnectionClosed(close) => format!("the peer refused it: {}", refusal(&close.reason)),
+        TransportError(error) if error.reason.ends_with("(Stranger))") => {
+            "its key is not admitted, as far as this replica has the state".into()
+        }
         TransportError(error) => format!("refused by us: {}", refusal(error.reason.as_bytes())),
         ConnectionError::TimedOut => return LinkError::TimedOut,
         ConnectionError::Reset => "the peer restarted".into(),

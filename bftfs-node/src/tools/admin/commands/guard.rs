@@ -12,6 +12,7 @@ use super::clients::write_client;
 use crate::tools::admin::connection::Session;
 use crate::tools::admin::connection::TOO_EARLY;
 use crate::tools::admin::connection::clients::OPERATORS;
+use crate::tools::admin::wording::history::logged_removal;
 use crate::tools::admin::wording::review::{GUARDED, describe_among};
 
 pub(super) fn is_restore(change: &Operation) -> bool {
@@ -61,7 +62,8 @@ pub(super) fn show_log(session: &Session, as_json: bool) -> anyhow::Result<()> {
             json!({
                 "number": entry.number,
                 "time": date(entry.time),
-                "what": describe_among(&review.clients, &entry.change, None),
+                "what": logged_removal(&entry.change, &entries)
+                    .unwrap_or_else(|| describe_among(&review.clients, &entry.change, None)),
                 "asked_by": asked_by,
                 "approved_by": Value::from_iter(entry.approved_by.iter().map(who)),
             })
@@ -78,7 +80,8 @@ pub(super) fn show_log(session: &Session, as_json: bool) -> anyhow::Result<()> {
         Some(first) => println!("the changes before number {first} are forgotten"),
     }
     for AdminLogEntry { number, time, change, asked_by, approved_by, .. } in &entries {
-        println!("{number} {} {}", date(*time), review.summary(change));
+        let what = logged_removal(change, &entries).unwrap_or_else(|| review.summary(change));
+        println!("{number} {} {what}", date(*time));
         let others: Vec<_> = approved_by.iter().map(name).collect();
         match others.join(", ").as_str() {
             _ if is_restore(change) => println!("    by {OPERATORS}"),

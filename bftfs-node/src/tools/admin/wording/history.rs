@@ -8,7 +8,7 @@ use bftfs_fs::history::{
 };
 use bftfs_fs::registry::SUBTREE_NAMES_MAX;
 use bftfs_fs::succession::{RESUMED, is_archive};
-use bftfs_fs::{Errno, RANGES_MAX};
+use bftfs_fs::{AdminLogEntry, Errno, Operation, RANGES_MAX};
 use bftfs_node_server::history::quoted_path;
 use bftfs_node_server::period::{HistoryPeriod, date};
 use bftfs_node_server::reservations::{payer, size};
@@ -30,11 +30,7 @@ pub(crate) fn describe(change: &HistoryChange, before: Option<&History>) -> Stri
             )
         }
         HistoryChange::Remove { ref numbers } => {
-            let all: Vec<_> = numbers.iter().map(|&number| snapshot(number, before)).collect();
-            match &all[..] {
-                [only] => format!("remove the snapshot {only}"),
-                _ => format!("remove {} snapshots: {}", all.len(), all.join(", ")),
-            }
+            removal(numbers.iter().map(|&number| snapshot(number, before)))
         }
         HistoryChange::Schedule { ref name, every_secs, keep_secs } => {
             let (new, old) = (terms(every_secs, keep_secs), former_terms(name, before));
@@ -80,6 +76,27 @@ fn options(is_append_only: Option<bool>, grace_secs: Option<u64>) -> String {
         Some(HistoryPeriod(0)) => format!("{kind}; new files get no grace"),
         Some(grace) => format!("{kind}; for {grace}, its client can still CHANGE each new file"),
     }
+}
+
+fn removal(snapshots: impl Iterator<Item = String>) -> String {
+    match &Vec::from_iter(snapshots)[..] {
+        [only] => format!("remove the snapshot {only}"),
+        all => format!("remove {} snapshots: {}", all.len(), all.join(", ")),
+    }
+}
+
+/// Describes a logged change if it removes snapshots. Their names are in the entries that took
+/// them, whose times are their numbers. Those of schedules have no such entry.
+pub(crate) fn logged_removal(change: &Operation, log: &[AdminLogEntry]) -> Option<String> {
+    let Operation::ChangeHistory(HistoryChange::Remove { numbers }) = change else { return None };
+    let named = |number| {
+        let entry = log.iter().find(|entry| entry.time == Wall(number).into())?;
+        let Operation::ChangeHistory(HistoryChange::Take { name, .. }) = &entry.change else {
+            return None;
+        };
+        Some(format!("{name:?} of {}", date(entry.time)))
+    };
+    Some(removal(numbers.iter().map(|&it| named(it).unwrap_or_else(|| snapshot(it, None)))))
 }
 
 fn snapshot(number: u64, before: Option<&History>) -> String {
