@@ -32,14 +32,8 @@ pub fn cluster_id(mut random: [u8; 32], level: u32) -> Digest {
     Digest(random)
 }
 
-/// The id of a new joint cluster, made of the digest of what its founders have agreed on. It
-/// begins at level 2, so that all releases compute the same id.
-#[must_use]
-pub fn joint_id(digest: Digest) -> Digest {
-    joint_id_at_level(digest, Feature::JointClusters.level())
-}
-
-/// The same for a cluster that begins at `level`.
+/// The id of a new joint cluster that begins at `level`, made of the digest of what its founders
+/// have agreed on.
 #[must_use]
 pub fn joint_id_at_level(Digest(mut id): Digest, level: u32) -> Digest {
     id[MARK_AT..].copy_from_slice(&[&JOINT_MARK[..], &level.to_be_bytes()].concat());
@@ -72,7 +66,7 @@ mod tests {
         let id = cluster_id([b'x'; 32], 2);
         assert_eq!(&id.0, b"xxxxxxxxxxxxxxxxxxxxbftfs-lv\0\0\0\x02");
         assert_eq!((first_level(&id), is_joint(&id)), (2, false));
-        let joint = joint_id(id);
+        let joint = joint_id_at_level(id, 2);
         assert_eq!((first_level(&joint), is_joint(&joint)), (2, true));
         assert_eq!(&joint_id_at_level(id, 3).0, b"xxxxxxxxxxxxxxxxxxxxbftfs-jl\0\0\0\x03");
     }

@@ -40,16 +40,6 @@ pub(crate) fn set_aside(path: &Path) -> Result<(), CertsError> {
     fs::rename(path, &free).map_err(failed("rename", path))
 }
 
-/// Moves some names of `dir` into a new directory there, which is called `to` and a number.
-pub(crate) fn move_aside(dir: &Path, names: &[String], to: &str) -> Result<(), CertsError> {
-    let mut places = (1..u32::MAX).map(|number| dir.join(format!("{to}-{number}")));
-    let free = places.find(|place| !place.exists()).expect("there are many numbers");
-    names.iter().try_for_each(|name| {
-        make_dir(&free)?;
-        nofollow::move_into(dir, name, &free).map_err(failed("move", &dir.join(name)))
-    })
-}
-
 /// Reads a text file.
 pub(crate) fn read(path: &Path) -> Result<String, CertsError> {
     nofollow::read(path).map_err(failed("read", path))

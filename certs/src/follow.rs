@@ -7,7 +7,6 @@ use bftfs_config::identity::Certificate;
 use bftfs_proto::types::ClientId;
 
 use crate::files::{self, PUBLIC};
-use crate::restoring::GIVE_UP;
 use crate::{CertsError, former_cluster_path, joint};
 
 /// Replaces the file `cluster` with `restored`, and keeps the entry of the client with this
@@ -36,7 +35,7 @@ pub fn follow(
         let (kept, cluster) = (former_cluster_path(dir, &new.id), cluster.display());
         return Err(refuse(&format!(
             "has an id that this machine has left: ask for the present file. If the restore was \
-             given up, rename {} to {cluster}: {GIVE_UP}",
+             given up, rename {} to {cluster}",
             kept.display()
         )));
     }

@@ -16,18 +16,13 @@ use std::path::{Path, PathBuf};
 
 use bftfs_config::cluster_file::{ClusterFile, ReplicaMember};
 use bftfs_proto::auth::PublicKey;
-use bftfs_proto::level::joint_id;
-use bftfs_proto::members::Members;
 use bftfs_proto::types::{Principal, ReplicaId};
 use bftfs_proto::{Digest, codec};
 
 use crate::files::{self, PRIVATE, PUBLIC, Planned};
-use crate::restoring::{NewKeys, copies};
 use crate::{CertsError, Key, Period, Subject, check_name, cluster_path, give_key, make_place};
 
-pub(crate) use founding::found_over;
 pub use founding::{Founding, found, found_like, make_member};
-pub(crate) use member_file::Founder;
 
 /// Why such a cluster file is of no use for a restore.
 pub(crate) const WAITS: &str = "is of a replica that waits for its place: take that of a member";
@@ -197,24 +192,4 @@ pub fn replace_replica(
     let cluster = (file.path.clone(), file.to_toml_with(&file.hosts()), PUBLIC);
     files::replace_all(dir, &[key_file(dir, subject.kind(), &key), certificate, cluster])?;
     Ok(member)
-}
-
-/// Gives the cluster a new id before it is restored from a backup. All who have the same
-/// fingerprint get the same id, with any release. The old file is kept at
-/// [`former_cluster_path`](crate::former_cluster_path).
-///
-/// # Errors
-/// If the file is that of a replica which waits for its place, or if the disk fails.
-pub fn renew_id(dir: &Path) -> Result<ClusterFile, CertsError> {
-    let _lock = files::lock(dir)?;
-    let mut file = load(dir)?;
-    if is_waiting(&file) {
-        return Err(CertsError::unusable(&file.path, WAITS));
-    }
-    let [saved, marked] = copies(dir, &file, &files::read(&file.path)?, NewKeys::None);
-    let hosts = file.hosts();
-    (file.id, file.members) = (joint_id(digest(&file)), Members::default());
-    let cluster = (file.path.clone(), file.to_toml_with(&hosts), PUBLIC);
-    files::replace_all(dir, &[saved, marked, cluster])?;
-    Ok(file)
 }

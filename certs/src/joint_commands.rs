@@ -20,18 +20,18 @@ pub(crate) const DIR: &str = "/etc/bftfs";
 /// The options without which `bftfs-node admin add` admits nobody.
 pub(crate) const RULE: &str = "--subtree DIR --uids IDS --gids IDS";
 
-pub(crate) const COMPARE: &str = "Compare the fingerprint with that of each other organisation, in \
+const COMPARE: &str = "Compare the fingerprint with that of each other organisation, in \
                                   a way that none of them controls";
 
 /// What each command that makes a certificate needs.
 #[derive(Args)]
-pub(crate) struct Machine {
+struct Machine {
     /// The directory of this machine; created if necessary
     #[arg(long, default_value = DIR)]
-    pub(crate) dir: PathBuf,
+    dir: PathBuf,
     /// Days of validity that its certificates state. A joint cluster ignores their dates
     #[arg(long, default_value_t = DAYS_MAX, value_parser = parse_days)]
-    pub(crate) days: u32,
+    days: u32,
 }
 
 #[derive(Args)]

@@ -16,9 +16,7 @@ mod files;
 mod follow;
 pub mod joint;
 mod like;
-pub mod lost_keys;
 mod plan;
-pub mod restoring;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -31,7 +29,7 @@ use bftfs_config::identity::{Certificate, dns_names, is_signed_by};
 use bftfs_features as _;
 use bftfs_proto::Digest;
 use bftfs_proto::auth::{PublicKey, Signer};
-use bftfs_proto::level::{Feature, LEVEL, LEVEL_MIN, cluster_id, first_level};
+use bftfs_proto::level::{LEVEL, cluster_id};
 use bftfs_proto::members::Members;
 use bftfs_proto::types::{ClientId, ReplicaId};
 
@@ -338,51 +336,6 @@ pub fn forget_keys(dir: &Path, replica: ReplicaId) -> Result<(), CertsError> {
         let _ = std::fs::remove_dir(&own);
     }
     Ok(())
-}
-
-/// The text of the cluster file with the 64 hexadecimal digits of `new` for those of `old`.
-fn replace_digits(dir: &Path, old: &Digest, new: &Digest) -> Result<String, CertsError> {
-    let text = files::read(&cluster_path(dir))?;
-    // The file may contain capital letters.
-    let (old, lower) = (old.to_string(), text.to_ascii_lowercase());
-    let at = lower.find(&old).expect("it was read from there");
-    Ok(format!("{}{new}{}", &text[..at], &text[at + old.len()..]))
-}
-
-/// The text of a cluster file with the `level` that its id tells, below that id.
-fn with_level(text: &str, id: &Digest) -> String {
-    let is_level = |line: &str| line.split('=').next().is_some_and(|key| key.trim() == "level");
-    let (digits, level) = (id.to_string(), first_level(id));
-    let lines = text.lines().filter(|line| !is_level(line)).map(|line| {
-        if level > LEVEL_MIN && line.contains(&digits) {
-            format!("{line}\nlevel = {level}\n")
-        } else {
-            format!("{line}\n")
-        }
-    });
-    lines.collect()
-}
-
-/// Gives the cluster a new id. Signatures under the old id become invalid, so a replica with old
-/// data cannot bring it into a cluster that starts again, empty or from an archive. That one
-/// begins at the same level as before, because the cluster files of clients name it, but at least
-/// at level 2, which restores need. The old file is kept at [`former_cluster_path`].
-///
-/// # Errors
-/// If the cluster file breaks a rule, or if the disk fails.
-pub fn renew_id(dir: &Path) -> Result<ClusterFile, CertsError> {
-    let _lock = files::lock(dir)?;
-    let mut file = load_owned(dir)?;
-    let id = new_id(file.level().max(Feature::Restores.level()))?;
-    let text = files::read(&file.path)?;
-    files::replace_all(dir, &restoring::copies(dir, &file, &text, restoring::NewKeys::None))?;
-    if file.members.generation == 0 {
-        return publish(dir, &with_level(&replace_digits(dir, &file.id, &id)?, &id));
-    }
-    // The new cluster is made with its present replicas.
-    let hosts = file.hosts();
-    (file.id, file.members) = (id, Members::default());
-    publish(dir, &file.to_toml_with(&hosts))
 }
 
 /// Creates the certificate and key of a client that is not listed in the cluster file. An

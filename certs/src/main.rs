@@ -2,7 +2,6 @@
 
 mod init_command;
 mod joint_commands;
-mod restore_command;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -11,10 +10,9 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use anyhow::{Context as _, bail};
-use bftfs_certs::restoring::NewKeys;
 use bftfs_certs::{
-    DAYS_MAX, Subject, check_renewed, cluster_path, finish_new_ca, former_cluster_path, has_lapsed,
-    leaf_paths, make_client, new_ca, renew, renew_id, replace_key, replace_replica, subjects,
+    DAYS_MAX, Subject, check_renewed, cluster_path, finish_new_ca, has_lapsed, leaf_paths,
+    make_client, new_ca, renew, replace_key, replace_replica, subjects,
 };
 use bftfs_config::cluster_file::ClusterFile;
 use bftfs_config::dir_option;
@@ -112,16 +110,6 @@ enum Command {
         /// The replica's id. The next one after the last is that of an additional replica
         replica: u32,
     },
-    /// Begin a restore from a backup, with or without the former keys: give the cluster a new id,
-    /// and say what to do next. Until the cluster runs, a repetition keeps that id and the keys
-    PrepareRestore(restore_command::PrepareRestore),
-    /// Give a cluster another id each time, before it starts again, empty or from a backup or an
-    /// archive. Data and signatures under the old id become invalid; certificates and keys stay
-    NewId {
-        /// The directory of the cluster's owner, or of this machine in a joint cluster
-        #[arg(long, default_value = joint_commands::DIR)]
-        dir: PathBuf,
-    },
     /// Give a client's machine the cluster file of its restored cluster, and keep its own entry.
     /// `bftfs-mount -o restored=FILE` does the same, and mounts
     Follow {
@@ -203,8 +191,6 @@ fn run_other(command: Command) -> anyhow::Result<()> {
         Command::Replica { dir, days, address, replica } => {
             new_replica(&dir, days, next_address(address.as_ref(), replica), ReplicaId(replica))?;
         }
-        Command::PrepareRestore(prepare) => prepare.run()?,
-        Command::NewId { dir } => new_id(&dir)?,
         Command::Follow { dir, fingerprint, restart, file } => {
             follow(&dir, &file, fingerprint.as_deref())?;
             restart_units(&restart)?;
@@ -221,23 +207,7 @@ fn new_client(dir: &Path, days: u32, name: &str) -> anyhow::Result<()> {
     println!("  bftfs-node admin ... add {name} --certificate {own}/client.crt \\");
     println!("    --out {own}/cluster.toml {}", joint_commands::RULE);
     println!("Then {own} is all that its machine needs");
-    println!("If a restored cluster knows \"{name}\" already, use `set` in place of `add`");
-    Ok(())
-}
-
-fn new_id(dir: &Path) -> anyhow::Result<()> {
-    let before = ClusterFile::load(&cluster_path(dir))?;
-    let more = if before.is_joint() {
-        bftfs_certs::joint::renew_id(dir).context("the cluster keeps its id")?;
-        "\nEvery organisation runs this command once: each time gives another id"
-    } else {
-        renew_id(dir).context("the cluster keeps its id")?;
-        "\nWithout a backup: move the data away, and run bftfs-node format [--import ARCHIVE]"
-    };
-    let former = former_cluster_path(dir, &before.id).display().to_string();
-    restore_command::print_steps(dir, NewKeys::None, &format!(" --signed-by {former}"))?;
-    println!("its former cluster file is kept as {former}");
-    println!("For a backup of an earlier id, name the cluster file of that time{more}");
+    println!("If a restored cluster knows \"{name}\" already, use `set {name} --as-before`");
     Ok(())
 }
 

@@ -109,22 +109,6 @@ fn a_new_key_is_not_written_into_a_comment_that_quotes_the_old_one() {
 }
 
 #[test]
-fn a_cluster_gets_a_new_id_and_keeps_the_rest() {
-    let dir = tempfile::tempdir().unwrap();
-    let before = init(&plan(dir.path())).unwrap();
-    let path = cluster_path(dir.path());
-    let capital = before.id.to_string().to_ascii_uppercase();
-    let text = std::fs::read_to_string(&path).unwrap();
-    let text = format!("# ours\n{}", text.replace(&before.id.to_string(), &capital));
-    std::fs::write(&path, text).unwrap();
-    let after = renew_id(dir.path()).unwrap();
-    assert_ne!(after.id, before.id);
-    assert_eq!(ClusterFile { id: before.id, ..after.clone() }, before);
-    assert_eq!(ClusterFile::load(&path).unwrap(), after);
-    assert!(std::fs::read_to_string(&path).unwrap().starts_with("# ours\n"));
-}
-
-#[test]
 fn a_new_cluster_begins_at_the_newest_level_unless_told_otherwise() {
     let dir = tempfile::tempdir().unwrap();
     let levels = || {
@@ -133,16 +117,6 @@ fn a_new_cluster_begins_at_the_newest_level_unless_told_otherwise() {
     };
     let newest = (LEVEL, format!("level = {LEVEL}"));
     assert_eq!((init(&plan(dir.path())).unwrap().level(), levels()), newest);
-    assert_eq!((renew_id(dir.path()).unwrap().level(), levels()), newest);
-}
-
-#[test]
-fn a_new_id_keeps_the_level_that_the_files_of_clients_name() {
-    for (before, after) in [(1, 2), (2, 2), (LEVEL, LEVEL)] {
-        let dir = tempfile::tempdir().unwrap();
-        init_at_level(&plan(dir.path()), before).unwrap();
-        assert_eq!(renew_id(dir.path()).unwrap().level(), after, "from level {before}");
-    }
 }
 
 #[test]

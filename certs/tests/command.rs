@@ -105,16 +105,6 @@ fn new_key_and_the_command_that_it_prints_give_a_client_all_its_files() {
 }
 
 #[test]
-fn new_id_names_the_file_that_proves_backups() {
-    let dir = tempfile::tempdir().unwrap();
-    done(dir.path(), &["init"]);
-    let former = std::fs::read(dir.path().join("cluster.toml")).unwrap();
-    let said = done(dir.path(), &["new-id"]);
-    let named = said.split_whitespace().skip_while(|word| *word != "--signed-by").nth(1);
-    assert_eq!(std::fs::read(named.unwrap()).ok(), Some(former), "{said}");
-}
-
-#[test]
 fn hosts_and_counts_are_read_as_people_write_them() {
     let dir = tempfile::tempdir().unwrap();
     let named = certs(dir.path(), &["init", "--host", "192.0.2.300"]);

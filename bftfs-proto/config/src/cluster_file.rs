@@ -142,7 +142,7 @@ pub(crate) fn unreadable(error: &io::Error) -> String {
         io::ErrorKind::NotFound => {
             "there is no such file. `bftfs-certs` makes the files of a machine: have them in \
              /etc/bftfs, or say where they are with --dir. A restore from a backup begins with \
-             `bftfs-certs prepare-restore`, also if keys are lost"
+             new keys: see docs/restore.md"
                 .to_owned()
         }
         io::ErrorKind::PermissionDenied => {

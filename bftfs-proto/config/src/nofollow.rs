@@ -8,7 +8,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{CWD, Mode, OFlags, readlinkat, renameat};
+use rustix::fs::{Mode, OFlags, readlinkat};
 use rustix::io::Errno;
 use rustix::process::geteuid;
 
@@ -59,14 +59,6 @@ pub fn read(path: &Path) -> io::Result<String> {
         return Err(io::Error::other("it was replaced meanwhile: try again"));
     }
     read_text(file)
-}
-
-/// Moves `name` from `from` into the directory `to`.
-///
-/// # Errors
-/// If that fails, or if `to` is a link.
-pub fn move_into(from: &Path, name: &str, to: &Path) -> io::Result<()> {
-    Ok(renameat(CWD, from.join(name), open(to, OFlags::DIRECTORY)?, name)?)
 }
 
 /// Creates a file in the place of whatever has its name.

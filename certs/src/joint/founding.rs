@@ -114,21 +114,10 @@ pub fn found(
     members: &[PathBuf],
     days: u32,
 ) -> Result<ClusterFile, CertsError> {
-    found_over(dir, founding, members, days, false)
-}
-
-/// The same. With `replaces`, another cluster file gives way.
-pub(crate) fn found_over(
-    dir: &Path,
-    founding: &Founding,
-    members: &[PathBuf],
-    days: u32,
-    replaces: bool,
-) -> Result<ClusterFile, CertsError> {
     let all = read_all(members, 0, None)?;
     let host = |(id, founder): (u32, &Founder)| Some((ReplicaId(id), founder.host.clone()?));
     let hosts: Hosts = (0..).zip(&all).filter_map(host).collect();
-    install(dir, &assemble(dir, founding, &all)?.to_toml_with(&hosts), None, days, replaces)
+    install(dir, &assemble(dir, founding, &all)?.to_toml_with(&hosts), None, days)
 }
 
 /// As [`found`], for a cluster that takes the place of `old`, with its settings and the ids of its
@@ -173,7 +162,7 @@ pub fn found_like(
     }
     // The digest covers the former id, so founders notice if they mean different clusters.
     file.id = joint_id_at_level(digest(&file), LEVEL);
-    install(dir, &file.to_toml_with(&hosts), Some(like::saved(dir, old)), days, false)
+    install(dir, &file.to_toml_with(&hosts), Some(like::saved(dir, old)), days)
 }
 
 /// Writes a cluster file, the certificate of this machine's replica, and any `other` file.
@@ -182,7 +171,6 @@ fn install(
     text: &str,
     other: Option<Planned>,
     days: u32,
-    replaces: bool,
 ) -> Result<ClusterFile, CertsError> {
     let period = Period::days(days)?;
     let file = ClusterFile::parse(text, &cluster_path(dir))?;
@@ -197,8 +185,7 @@ fn install(
     }
     files::make_dir(dir)?;
     let _lock = files::lock(dir)?;
-    if !replaces && file.path.exists() && !ClusterFile::load(&file.path).is_ok_and(|it| it == file)
-    {
+    if file.path.exists() && !ClusterFile::load(&file.path).is_ok_and(|it| it == file) {
         let why = "is of another cluster, or of other settings: if no replica has started with \
                    it, remove it and any cluster-ID.toml. Otherwise move the directory away, and \
                    begin with `bftfs-certs member`";

@@ -232,10 +232,8 @@ fn each_machine_renews_and_replaces_its_own() {
         assert_ne!(file.replicas[0].key, before.replicas[0].key);
         assert_eq!(file.cluster().replicas, before.cluster().replicas, "as the others know them");
     }
-    refused(&east, &["new-id"], "waits for its place");
-    let [north, south] = ["north", "south"].map(|name| done(&all.dir(name), &["new-id"]));
-    assert_eq!(fingerprint(&north), fingerprint(&south));
-    assert!(all.cluster("north").id != before.id && all.cluster("north").is_joint());
+    let like = ["found", "--like", before.path.to_str().unwrap(), "any.member"];
+    refused(&all.dir("new"), &like, "waits for its place");
 }
 
 #[test]
@@ -253,9 +251,13 @@ fn a_member_renews_with_a_key_that_its_replica_takes() {
 #[test]
 fn a_fingerprint_counts_as_it_is_pasted_and_a_part_of_it_is_no_forgery() {
     let all = Founders::founded();
-    let (east, restored) = (all.dir("east"), all.dir("north").join("cluster.toml"));
-    done(&all.dir("north"), &["new-id"]);
-    let digits = bftfs_certs::joint::fingerprint(&all.cluster("north"));
+    let (new, old, east) = (Founders::new(), all.cluster("east"), all.dir("user"));
+    let files = NAMES.map(|name| PathBuf::from(new.file(name)));
+    let file = bftfs_certs::joint::found_like(&new.dir("east"), &old, &files, &[], 1).unwrap();
+    let key = hex::encode(bftfs_certs::joint::request(&east, "user", 1).unwrap().1.0);
+    let entry = format!("[[client]]\nid = 5\nname = \"user\"\nkey = \"{key}\"\n");
+    fs::write(east.join("cluster.toml"), old.to_toml() + &entry).unwrap();
+    let (digits, restored) = (bftfs_certs::joint::fingerprint(&file), &file.path);
     let follow = ["follow", restored.to_str().unwrap(), "--fingerprint"];
     for (typed, why) in [
         (&digits[..11], "not 40 hexadecimal digits"),
@@ -269,7 +271,7 @@ fn a_fingerprint_counts_as_it_is_pasted_and_a_part_of_it_is_no_forgery() {
     for typed in spaced.into_iter().chain([format!("Fingerprint {}\r", digits.to_uppercase())]) {
         done(&east, &[&follow[..], &[&typed]].concat());
     }
-    assert_eq!(all.cluster("east").id, all.cluster("north").id);
+    assert_eq!((all.cluster("user").id, all.cluster("user").clients.len()), (file.id, 5));
 }
 
 #[test]
@@ -283,7 +285,7 @@ fn a_founder_signs_its_host_name_and_every_later_file_has_it() {
     let changed = all.with_last(text.replace("z.example", "y.example"));
     refused(&all.dir("east"), &found(&changed), "was changed");
     all.found("east", &all.with_last(text));
-    for command in [&["show"][..], &["new-id"], &["replica", "0"]] {
+    for command in [&["show"][..], &["replica", "0"]] {
         done(&all.dir("east"), command);
         let shown = done(&all.dir("east"), &["show"]);
         assert!(shown.contains("replica 3 at 192.0.2.9:4800 (z.example), key"), "{shown}");
@@ -291,16 +293,14 @@ fn a_founder_signs_its_host_name_and_every_later_file_has_it() {
 }
 
 #[test]
-fn a_cluster_begins_at_the_newest_level_and_a_new_id_has_level_2() {
+fn a_cluster_begins_at_the_newest_level() {
     let all = Founders::new();
     let files = NAMES.map(|name| all.file(name));
     for name in ["east", "west"] {
         all.found(name, &files);
         assert_eq!(all.cluster(name).memory_bytes, Some(12 << 30));
         assert!(done(&all.dir(name), &["show"]).contains(&format!("begins at level {LEVEL}")));
-        done(&all.dir(name), &["new-id"]);
     }
-    assert_eq!(["east", "west"].map(|name| all.cluster(name).level()), [2, 2]);
 }
 
 #[test]

@@ -158,7 +158,7 @@ fn a_replica_keeps_waiting_to_join_under_an_id_that_was_removed() {
 
 #[test]
 fn only_a_joint_cluster_has_no_ca() {
-    let id = bftfs_proto::level::joint_id(Digest([7; 32]));
+    let id = bftfs_proto::level::joint_id_at_level(Digest([7; 32]), 2);
     let file = ClusterFile { id, ca: PathBuf::new(), ..cluster(4) };
     assert_eq!(ClusterFile::parse(&file.to_toml(), &file.path).unwrap(), file);
     let ca = "ca = \"ca.crt\"\n";
