@@ -67,15 +67,13 @@ pub(crate) struct Init {
 impl Init {
     /// Returns the new cluster file, and what to say after its members.
     pub(crate) fn run(&self) -> anyhow::Result<(ClusterFile, String)> {
-        let made = match &self.like {
-            Some(path) => self.run_like(&ClusterFile::load(path)?),
-            None => {
-                let plan = self.plan(4, 4800);
-                let file = init_with_hosts(&plan, LEVEL, &self.names(plan.replicas));
-                file.map(|file| (file, String::new())).map_err(Into::into)
-            }
-        };
-        made.context("no cluster was created")
+        let failed = "no cluster was created";
+        if let Some(path) = &self.like {
+            return self.run_like(&ClusterFile::load(path)?).context(failed);
+        }
+        let plan = self.plan(4, 4800);
+        let file = init_with_hosts(&plan, LEVEL, &self.names(plan.replicas)).context(failed)?;
+        Ok((file, String::new()))
     }
 
     fn run_like(&self, old: &ClusterFile) -> anyhow::Result<(ClusterFile, String)> {

@@ -116,10 +116,10 @@ impl Found {
             next = "bftfs-node restore --from BACKUPS, or bftfs-node format --import ARCHIVE";
             println!("{} proves the former backups", former_cluster_path(dir, &old.id).display());
             let (now, before) = (file.count(), old.count());
-            if now < before {
+            if now != before {
                 eprintln!(
                     "WARNING: the former cluster had {before} replicas, and this one has {now}. If \
-                     that is not meant, a member file or --absent is missing"
+                     that is not meant, check the member files and --absent"
                 );
             }
         }

@@ -21,7 +21,7 @@ mod plan;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bftfs_config::cluster_file::{ClientMember, ClusterFile, ReplicaMember, is_client_name};
 use bftfs_config::hosts::Hosts;
@@ -41,6 +41,8 @@ pub use plan::{ClusterPlan, metadata_bound};
 
 /// Maximum number of days for which a certificate is valid, and the default.
 pub const DAYS_MAX: u32 = 36_500;
+/// The default up to release 0.5.0.
+const FORMER_DEFAULT_DAYS: u32 = 365;
 
 /// The name of the first administrator, a client of every cluster.
 pub const ADMIN: &str = "admin";
@@ -158,13 +160,30 @@ pub fn subjects(dir: &Path) -> Result<Vec<Subject>, CertsError> {
     Ok(subjects)
 }
 
-/// Whether this is a client in `dir` whose certificate has expired. That may be how its access was
-/// meant to end.
-#[must_use]
-pub fn has_lapsed(dir: &Path, subject: &Subject) -> bool {
-    let certificate = Certificate::load(&leaf_paths(dir, subject).0);
-    matches!(subject, Subject::Client(_))
-        && certificate.is_ok_and(|it| it.validity.days_left(SystemTime::now()) < 0)
+/// Renews all certificates in `dir`, by default for [`DAYS_MAX`]. The end of a client's may be how
+/// its access is meant to end. So it keeps its dates if it has expired, or if it was made for a
+/// chosen number of days and `days` is not given. Returns those clients.
+///
+/// # Errors
+/// If a certificate cannot be read, or if the disk fails.
+pub fn renew_all(dir: &Path, days: Option<u32>) -> Result<Vec<Subject>, CertsError> {
+    let (period, mut kept) = (Period::days(days.unwrap_or(DAYS_MAX))?, Vec::new());
+    let _lock = files::lock(dir)?;
+    let file = load_owned(dir)?;
+    let authority = Authority::load(dir, &file.name)?;
+    for subject in subjects(dir)? {
+        let dates = Certificate::load(&leaf_paths(dir, &subject).0)?.validity;
+        let made_for = u32::try_from((dates.to - dates.from) / 86_400);
+        let is_chosen = !matches!(made_for, Ok(FORMER_DEFAULT_DAYS | DAYS_MAX));
+        let keeps = matches!(subject, Subject::Client(_))
+            && (dates.days_left(SystemTime::now()) < 0 || is_chosen && days.is_none());
+        let time = |secs: i64| UNIX_EPOCH + Duration::from_secs(secs.max(0).unsigned_abs());
+        let own = Period { from: time(dates.from), to: time(dates.to) };
+        // There may be a new CA.
+        authority.renew(dir, &file.name, &subject, if keeps { own } else { period })?;
+        kept.extend(keeps.then_some(subject));
+    }
+    Ok(kept)
 }
 
 /// Replaces the certificates of some members in `dir` with new ones for the same keys. Running
@@ -199,7 +218,7 @@ pub fn check_renewed(dir: &Path) -> Result<(), CertsError> {
     let newest = Certificate::load(&dir.join(authority::CA_CERTIFICATE))?.key;
     for member in subjects(dir)? {
         let (path, _) = leaf_paths(dir, &member);
-        if !is_signed_by(&path, &newest)? && !has_lapsed(dir, &member) {
+        if !is_signed_by(&path, &newest)? {
             let why = "is of the old CA: run `bftfs-certs renew`, and install the certificates \
                        first. If that member has left, remove its directory";
             return Err(CertsError::unusable(&path, why));

@@ -11,8 +11,8 @@ use std::sync::atomic::AtomicBool;
 
 use anyhow::{Context as _, bail};
 use bftfs_certs::{
-    DAYS_MAX, Subject, check_renewed, cluster_path, finish_new_ca, has_lapsed, leaf_paths,
-    make_client, new_ca, renew, replace_key, replace_replica, subjects,
+    DAYS_MAX, Subject, check_renewed, cluster_path, finish_new_ca, leaf_paths, make_client, new_ca,
+    renew, renew_all, replace_key, replace_replica, subjects,
 };
 use bftfs_config::cluster_file::ClusterFile;
 use bftfs_config::dir_option;
@@ -66,11 +66,11 @@ enum Command {
         /// The directory of the cluster's owner, or of this machine in a joint cluster
         #[arg(long, default_value = joint_commands::DIR)]
         dir: PathBuf,
-        /// Days until they expire
-        #[arg(long, default_value_t = DAYS_MAX, value_parser = parse_days)]
-        days: u32,
-        /// The owners, such as replica-0 or client-alice [default: all in the directory, but for
-        /// clients whose certificates have expired]
+        /// Days until they expire [default: 36500]
+        #[arg(long, value_parser = parse_days)]
+        days: Option<u32>,
+        /// The owners, such as replica-0 or client-alice [default: all in the directory. Clients
+        /// keep their dates if these have passed, or were chosen and --days is not given]
         members: Vec<String>,
     },
     /// Replace the CA while the cluster runs, because its key was stolen or it expires. Says what
@@ -161,7 +161,7 @@ fn run(command: Command) -> anyhow::Result<()> {
     let is_joint = |dir| ClusterFile::load(&cluster_path(dir)).is_ok_and(|file| file.is_joint());
     match &command {
         Command::Renew { dir, days, members } if is_joint(dir) => {
-            joint_commands::renew(dir, *days, members)
+            joint_commands::renew(dir, days.unwrap_or(DAYS_MAX), members)
         }
         Command::Replica { dir, days, address, replica } if is_joint(dir) => {
             let address = next_address(address.as_ref(), *replica);
@@ -312,18 +312,21 @@ To replace its old key while the cluster runs:
        replica set ID --certificate CERTIFICATE
 The replica stops, and uses the new key when it is started again, as systemd does";
 
-fn renew_some(dir: &Path, days: u32, members: &[String]) -> anyhow::Result<()> {
+fn renew_some(dir: &Path, days: Option<u32>, members: &[String]) -> anyhow::Result<()> {
     let mut chosen = subjects(dir)?;
     let known = |name: &String| chosen.iter().any(|subject| subject.dir() == *name);
     if let Some(unknown) = members.iter().find(|name| !known(name)) {
         bail!("{} has no certificate of \"{unknown}\"", dir.display());
     }
     chosen.retain(|subject| members.is_empty() || members.contains(&subject.dir()));
-    for lapsed in chosen.extract_if(.., |it| members.is_empty() && has_lapsed(dir, it)) {
-        let (dir, name) = (dir.display(), lapsed.dir());
-        eprintln!("{name} stays expired. To let it in again: bftfs-certs renew --dir {dir} {name}");
+    let kept = if members.is_empty() {
+        renew_all(dir, days)
+    } else {
+        renew(dir, &chosen, days.unwrap_or(DAYS_MAX)).map(|()| Vec::new())
+    };
+    for name in kept.context("not all certificates were renewed")?.iter().map(Subject::dir) {
+        eprintln!("{name} keeps its dates. For new ones, repeat this command with that name");
     }
-    renew(dir, &chosen, days).context("not all certificates were renewed")?;
     for subject in &chosen {
         show_certificate(dir, subject);
     }

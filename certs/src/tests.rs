@@ -225,10 +225,7 @@ fn foreign_keys_and_expired_certificates_are_refused() {
     assert!(matches!(error, IdentityError::Mismatch { .. }), "{error}");
 
     let authority = Authority::load(dir.path(), "dev").unwrap();
-    let period = Period {
-        from: std::time::UNIX_EPOCH,
-        to: SystemTime::now() - std::time::Duration::from_secs(60),
-    };
+    let period = Period { from: UNIX_EPOCH, to: SystemTime::now() - Duration::from_secs(60) };
     authority.make_leaf(dir.path(), "dev", &Subject::Client("old".into()), period).unwrap();
     let (certificate, key) = leaf_paths(dir.path(), &Subject::Client("old".into()));
     let error = Identity::load(&certificate, &key).unwrap_err();

@@ -37,7 +37,7 @@ fn a_later_client_gets_no_entry_in_the_cluster_file() {
 }
 
 #[test]
-fn certificates_last_unless_told_otherwise_and_an_expired_client_stays_out() {
+fn certificates_last_unless_told_otherwise_and_no_client_outlasts_its_dates() {
     let top = tempfile::tempdir().unwrap();
     let dir = top.path();
     done(dir, &["init", "--days", "365"]);
@@ -54,11 +54,14 @@ fn certificates_last_unless_told_otherwise_and_an_expired_client_stays_out() {
         let validity = Certificate::load(&leaf_paths(dir, subject).0).unwrap().validity;
         (validity.days_left(SystemTime::now()) + 1) / 365
     };
-    assert_eq!(["carol", "guest"].map(|name| years(&Subject::Client(name.into()))), [100, 0]);
+    let clients = || ["admin", "carol", "guest"].map(|name| years(&Subject::Client(name.into())));
+    assert_eq!(clients(), [1, 100, 0]);
     let said = String::from_utf8(certs(dir, &["renew"]).stderr).unwrap();
-    assert!(said.starts_with("client-alice stays expired"), "{said}");
-    assert_eq!([&alice, &replica].map(years), [0, 100]);
+    assert!(said.starts_with("client-alice keeps its dates"), "{said}");
+    assert_eq!(([&alice, &replica].map(years), clients()), ([0, 100], [100, 100, 0]));
     done(dir, &["new-ca", "--finish"]);
+    done(dir, &["renew", "--days", "730"]);
+    assert_eq!((years(&alice), clients()), (0, [2; 3]));
     done(dir, &["renew", "client-alice"]);
     assert_eq!(years(&alice), 100);
 }

@@ -16,6 +16,9 @@ use rustls::pki_types::CertificateDer;
 use tokio::sync::watch;
 use tracing::warn;
 
+const ABSENT: &str = "its organisation was absent at the restore: give its place to a new replica \
+                      with `bftfs-node admin replica set`";
+
 /// A client's entry in the agreed state, which takes precedence over the cluster file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Standing {
@@ -154,9 +157,11 @@ impl Members {
         }
     }
 
-    /// The replicas that cannot be followed, each with the reason.
+    /// The replicas that cannot be followed or do not exist yet, each with the reason.
     pub(crate) fn out_of_reach(&self) -> BTreeMap<ReplicaId, String> {
-        self.state().out_of_reach.clone()
+        let State { file, out_of_reach, .. } = &*self.state();
+        let absent = (0..).map(ReplicaId).take(file.count()).filter(|id| file.is_absent(*id));
+        absent.map(|id| (id, ABSENT.to_owned())).chain(out_of_reach.clone()).collect()
     }
 
     /// Returns the address of a replica, if it is a member.

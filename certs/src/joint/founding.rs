@@ -148,6 +148,16 @@ pub fn found_like(
         );
         return Err(CertsError::unusable(&old.path, why));
     }
+    for (replica, id) in old.founders().iter().filter(|(replica, _)| absent.contains(replica)) {
+        let name = &old.clients[id].name;
+        if all.iter().any(|it| it.name == *name) {
+            let why = format!(
+                "has {name:?} as the founder of replica {replica}, which is to be absent: leave \
+                 out either its member file or --absent"
+            );
+            return Err(CertsError::unusable(&old.path, why));
+        }
+    }
     let (mut present, mut hosts) = (all.iter(), old.hosts());
     hosts.retain(|id, _| absent.contains(id));
     for id in (0..).map(ReplicaId).take(n) {

@@ -68,7 +68,7 @@ fn an_absent_organisation_keeps_its_place_and_has_no_vote() {
     refused(&dir, &words(&three), "--absent stands for");
     refused(&dir, &words(&format!("{three} --absent 4")), "cannot be absent");
     refused(&dir, &words(&format!("{three} --absent nort")), "has no founder");
-    refused(&dir, &words(&format!("{three} --absent 0")), "is used twice");
+    refused(&dir, &words(&format!("{three} --absent 0")), "either its member file or --absent");
     let two = found_like(&old, &new, &["east", "west"]);
     refused(&dir, &words(&format!("{two} --absent 1 --absent 2")), "at most 1 may be");
     let said = done(&dir, &words(&format!("{three} --absent north")));

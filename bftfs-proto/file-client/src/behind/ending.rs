@@ -59,7 +59,7 @@ impl WriteBehind {
         (self.now, self.settings.delegates, self.appends.is_on) = (now, false, false);
         self.appends.batching = None;
         self.lose_all_appends(false);
-        self.end_delegations(Ending::Void("the mount has ended"), known);
+        self.end_delegations(Ending::Void("the mount or its cluster has ended"), known);
         self.settle_appends(known);
     }
 

@@ -12,7 +12,6 @@ use super::change::{Requested, review};
 use super::clients::{revoke, write_client};
 use super::history::change_history;
 use crate::tools::admin::connection::Session;
-use crate::tools::admin::connection::clients::KnownClient;
 
 const SEE: &str = "see `bftfs-node admin readmit`";
 const UNSIGNED: &str = "an archive or a copy of the cluster file can hold any key and rule. Check \
@@ -58,14 +57,6 @@ fn names(clients: &[&Waiting]) -> String {
     Vec::from_iter(clients.iter().map(|it| it.record.name.as_str())).join(", ")
 }
 
-/// Prefers a client that waits, since a new administrator may have the same name.
-fn find(session: &Session, waiting: &[Waiting], name: &str) -> anyhow::Result<KnownClient> {
-    match Vec::from_iter(waiting.iter().filter(|it| it.record.name == name))[..] {
-        [one] if name.parse::<u32>().is_err() => session.find(&one.id.to_string()),
-        _ => session.find(name),
-    }
-}
-
 pub(super) fn readmit(session: &Session, readmit: &Readmit, as_json: bool) -> anyhow::Result<()> {
     let waiting = waiting(session)?;
     if readmit.all {
@@ -106,7 +97,7 @@ fn all(session: &Session, waiting: &[Waiting], except: &[String]) -> anyhow::Res
         "nothing was changed: {UNSIGNED}"
     );
     let excepted = except.iter().map(|name| {
-        let known = find(session, waiting, name)?;
+        let known = session.find_revoked(name)?;
         ensure!(known.client.rule.is_none(), "{name:?} has access: use `bftfs-node admin revoke`");
         Ok(known.id)
     });
@@ -134,7 +125,7 @@ fn named(
 ) -> anyhow::Result<()> {
     let mut ids = Vec::new();
     for name in names {
-        let known = find(session, waiting, name).context("nothing was changed")?;
+        let known = session.find_revoked(name).context("nothing was changed")?;
         match known.client.rule {
             Some(_) => println!("client {} {:?} has access already", known.id, known.client.name),
             None if waiting.iter().any(|it| it.id == known.id) => ids.push(known.id),

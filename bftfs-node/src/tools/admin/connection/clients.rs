@@ -71,7 +71,12 @@ impl Session {
 
     /// Finds a client by its id or name.
     pub(crate) fn find(&self, which: &str) -> anyhow::Result<KnownClient> {
-        find(self.clients()?, which)
+        find(self.clients()?, which, false)
+    }
+
+    /// The same, but of several with one name, this means the revoked one.
+    pub(crate) fn find_revoked(&self, which: &str) -> anyhow::Result<KnownClient> {
+        find(self.clients()?, which, true)
     }
 
     /// The paths of the subtrees in these records, as far as the replicas find them. Below level 4
@@ -99,13 +104,18 @@ impl Session {
 
 /// The client with this id, or else the only one with this name. The replicas accept any name, also
 /// that of another client, or a number.
-fn find(mut clients: Vec<KnownClient>, which: &str) -> anyhow::Result<KnownClient> {
+fn find(
+    mut clients: Vec<KnownClient>,
+    which: &str,
+    is_revoked: bool,
+) -> anyhow::Result<KnownClient> {
     let id = which.parse().ok().map(ClientId);
     let is_id = clients.iter().any(|known| Some(known.id) == id);
     clients.retain(|known| if is_id { Some(known.id) == id } else { known.client.name == which });
     // After a restore, an administrator may have the name that it had under another id.
-    if clients.iter().any(|known| known.client.rule.is_some()) {
-        clients.retain(|known| known.client.rule.is_some());
+    let is_meant = |known: &KnownClient| known.client.rule.is_none() == is_revoked;
+    if clients.iter().any(is_meant) {
+        clients.retain(is_meant);
     }
     ensure!(
         clients.len() <= 1,
@@ -146,14 +156,16 @@ pub(crate) mod tests {
     fn no_name_stands_for_another_client() {
         let all = [(1, "3"), (2, "east"), (3, "west"), (4, "east"), (5, "9")];
         let found = ["3", "west", "east", "4", "9", "north"]
-            .map(|which| find(known(&all), which).ok().map(|known| known.id.0));
+            .map(|which| find(known(&all), which, false).ok().map(|known| known.id.0));
         assert_eq!(found, [Some(3), Some(3), None, Some(4), Some(5), None]);
     }
 
     #[test]
-    fn a_name_means_the_client_that_is_not_revoked() {
-        let mut all = known(&[(1, "east"), (2, "east"), (3, "east")]);
-        all[1].client.rule = Some(Rule::default());
-        assert_eq!(find(all, "east").unwrap().id, ClientId(2));
+    fn of_two_with_one_name_the_caller_says_which_is_meant() {
+        for (is_revoked, id) in [(true, 1), (false, 2)] {
+            let mut all = known(&[(1, "east"), (2, "east")]);
+            all[1].client.rule = Some(Rule::default());
+            assert_eq!(find(all, "east", is_revoked).unwrap().id, ClientId(id));
+        }
     }
 }
