@@ -7,6 +7,7 @@ use bftfs_config::identity::Certificate;
 use bftfs_proto::types::ClientId;
 
 use crate::files::{self, PUBLIC};
+use crate::former::WAITS;
 use crate::{CertsError, former_cluster_path, joint};
 
 /// Replaces the file `cluster` with `restored`, and keeps the entry of the client with this
@@ -75,7 +76,7 @@ fn check(old: &ClusterFile, new: &ClusterFile, told: Option<&str>) -> Result<(),
         return Err("is of another kind of cluster: only one of the two is a joint one");
     }
     if joint::is_waiting(new) {
-        return Err(joint::WAITS);
+        return Err(WAITS);
     }
     let own = || joint::fingerprint_digits(&joint::fingerprint(new));
     match (new.is_joint(), told.map(joint::fingerprint_digits)) {

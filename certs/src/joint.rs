@@ -22,10 +22,8 @@ use bftfs_proto::{Digest, codec};
 use crate::files::{self, PRIVATE, PUBLIC, Planned};
 use crate::{CertsError, Key, Period, Subject, check_name, cluster_path, give_key, make_place};
 
+pub use crate::former::is_waiting;
 pub use founding::{Founding, found, found_like, make_member};
-
-/// Why such a cluster file is of no use for a restore.
-pub(crate) const WAITS: &str = "is of a replica that waits for its place: take that of a member";
 
 /// Hexadecimal digits of a fingerprint. One founder chooses parts of two files, so it has to
 /// withstand a search for any collision: that takes 2^80 tries.
@@ -71,12 +69,6 @@ fn digest(file: &ClusterFile) -> Digest {
     let settings = (name, id, durability.name(), capacity_bytes, capacity_inodes, memory_bytes);
     let all = ("bftfs joint cluster", settings, replicas, joins, replaces, members, founders);
     Digest::of(&codec::encode(&all))
-}
-
-/// Whether the file has a key of a replica that the administrators have yet to approve.
-#[must_use]
-pub fn is_waiting(file: &ClusterFile) -> bool {
-    file.joins || !file.replaces.is_empty()
 }
 
 /// The paths of the certificate and the key of this machine's replica or client.

@@ -14,6 +14,7 @@ mod authority;
 mod error;
 mod files;
 mod follow;
+mod former;
 pub mod joint;
 mod like;
 mod plan;
@@ -36,7 +37,8 @@ use bftfs_proto::types::{ClientId, ReplicaId};
 pub use authority::{Authority, BACKDATING, Key, Period, Subject};
 pub use error::CertsError;
 pub use follow::follow;
-pub use like::{Refounding, former_cluster_path, former_cluster_paths, init_like, keeps_ca};
+pub use former::{former_cluster_path, former_cluster_paths};
+pub use like::{Refounding, init_like, keeps_ca};
 pub use plan::{ClusterPlan, metadata_bound};
 
 /// Maximum number of days for which a certificate is valid, and the default.

@@ -1,23 +1,20 @@
-//! A cluster in the place of a former one, whose backup or archive it starts with (decision 0071).
+//! One owner's cluster in the place of a former one, for a restore (decision 0071).
 //!
 //! It has another id, and new keys for replicas and administrators. The former cluster's files are
 //! only read.
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use bftfs_config::cluster_file::{ClientMember, ClusterFile, REFOUNDER_IDS, ReplicaMember};
+use bftfs_config::cluster_file::{ClusterFile, ReplicaMember};
 use bftfs_config::hosts::{Hosts, Place};
-use bftfs_proto::Digest;
-use bftfs_proto::auth::PublicKey;
 use bftfs_proto::level::LEVEL;
-use bftfs_proto::members::Members;
-use bftfs_proto::types::{ClientId, ReplicaId};
+use bftfs_proto::types::ReplicaId;
 
 use crate::authority::{CA_CERTIFICATE, CA_KEY};
-use crate::files::{self, PRIVATE, PUBLIC, Planned};
+use crate::files::{self, PRIVATE, PUBLIC};
+use crate::former::{appoint, listed, saved, settings};
 use crate::{
-    Authority, CertsError, DAYS_MAX, Key, Period, Subject, check_name, cluster_path, follow, joint,
+    Authority, CertsError, DAYS_MAX, Key, Period, Subject, check_name, cluster_path, follow,
 };
 
 /// The files in a user's directory, and their modes.
@@ -44,59 +41,6 @@ impl Default for Refounding {
     fn default() -> Self {
         Self { administrators: Vec::new(), places: Vec::new(), days: DAYS_MAX }
     }
-}
-
-/// Where a directory keeps the cluster file with this id, which proves the backups of that time.
-#[must_use]
-pub fn former_cluster_path(dir: &Path, id: &Digest) -> PathBuf {
-    dir.join(format!("cluster-{}.toml", &id.to_string()[..12]))
-}
-
-/// All such files of a directory.
-///
-/// # Errors
-/// If it cannot be read.
-pub fn former_cluster_paths(dir: &Path) -> Result<Vec<PathBuf>, CertsError> {
-    let is_former = |name: &&String| {
-        let id = name.strip_prefix("cluster-").and_then(|rest| rest.strip_suffix(".toml"));
-        id.is_some_and(|id| id.len() == 12 && id.bytes().all(|digit| digit.is_ascii_hexdigit()))
-    };
-    let mut names = files::names(&dir.join("."))?;
-    names.sort();
-    Ok(names.iter().filter(is_former).map(|name| dir.join(name)).collect())
-}
-
-/// The copy of `old` that `dir` keeps.
-pub(crate) fn saved(dir: &Path, old: &ClusterFile) -> Planned {
-    (former_cluster_path(dir, &old.id), old.to_toml_with(&old.hosts()), PUBLIC)
-}
-
-/// The id and settings of `old`, for a cluster in `dir` that has no members yet.
-pub(crate) fn settings(dir: &Path, old: &ClusterFile) -> Result<ClusterFile, CertsError> {
-    if joint::is_waiting(old) {
-        return Err(CertsError::unusable(&old.path, joint::WAITS));
-    }
-    let (replicas, members, clients) = (Vec::new(), Members::default(), BTreeMap::new());
-    let (path, ca) = (cluster_path(dir), PathBuf::new());
-    Ok(ClusterFile { path, ca, replicas, members, clients, ..old.clone() })
-}
-
-/// The clients that the replicas of `old` took from it. Copies of a joint file differ in the rest.
-fn listed(old: &ClusterFile) -> impl Iterator<Item = (&ClientId, &ClientMember)> {
-    old.clients.iter().filter(|(_, client)| client.admin || !old.is_joint())
-}
-
-/// Makes `name` an administrator of `file`. It keeps the id that it has in `old`, since that is the
-/// author of its files. Another name gets one that no user in a backup has.
-pub(crate) fn appoint(file: &mut ClusterFile, old: &ClusterFile, name: &str, key: PublicKey) {
-    let kept = listed(old).find(|(_, client)| client.name == name).map(|(id, _)| *id);
-    let ([a, b, c, d, ..], all) = (Digest::of(name.as_bytes()).0, REFOUNDER_IDS);
-    let first = all.start + u32::from_be_bytes([a, b, c, d]) % (all.end - all.start);
-    let is_free =
-        |id: &ClientId| !file.clients.contains_key(id) && listed(old).all(|it| it.0 != id);
-    let new = || (first..all.end).chain(all).map(ClientId).find(is_free);
-    let id = kept.or_else(new).expect("a file has fewer clients than there are such ids");
-    file.clients.insert(id, ClientMember { name: name.into(), key, admin: true });
 }
 
 /// Whether [`init_like`] keeps the CA of `old`, and with it the keys of users.
@@ -186,7 +130,7 @@ fn draft(
     Ok((file, hosts))
 }
 
-/// Returns the directories of the users. Their certificates stay, so that expired ones stay expired.
+/// Returns the directories of the users. Their certificates stay, and so do their dates.
 fn copy_ca_and_users(
     dir: &Path,
     old: &ClusterFile,

@@ -115,8 +115,8 @@ impl Connection<Client> {
         read(&self.shared.state.lock().host.client)
     }
 
-    /// Gives up all unsent changes, and fails all calls, now and later. Its inode numbers and caches
-    /// would be wrong in the cluster that has taken the place of its own.
+    /// Gives up all unsent changes, and fails all calls, now and later. Its inode numbers and
+    /// caches would be wrong in the cluster that has taken the place of its own.
     pub(crate) fn supersede(&self) {
         let (mut state, now) = self.lock();
         state.is_superseded = true;

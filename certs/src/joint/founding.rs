@@ -16,7 +16,7 @@ use bftfs_proto::types::{ClientId, Principal, ReplicaId};
 use super::member_file::Founder;
 use super::{certificate_file, digest, key_file, own_key, paths};
 use crate::files::{self, PUBLIC, Planned};
-use crate::{CertsError, Key, Period, Subject, check_name, cluster_path, like};
+use crate::{CertsError, Key, Period, Subject, check_name, cluster_path, former};
 
 /// The fewest replicas that tolerate a faulty one.
 const FOUNDERS_MIN: usize = 4;
@@ -134,7 +134,7 @@ pub fn found_like(
     days: u32,
 ) -> Result<ClusterFile, CertsError> {
     let absent = BTreeSet::from_iter(absent);
-    let mut file = like::settings(dir, old)?;
+    let mut file = former::settings(dir, old)?;
     let all = read_all(members, absent.len(), Some(old))?;
     let n = all.len() + absent.len();
     if absent.len() > (n - 1) / 3 {
@@ -167,12 +167,12 @@ pub fn found_like(
         } else if let Some(it) = present.next() {
             file.replicas.push(ReplicaMember { address: it.address, key: it.replica });
             hosts.extend(it.host.clone().map(|host| (id, host)));
-            like::appoint(&mut file, old, &it.name, it.administrator);
+            former::appoint(&mut file, old, &it.name, it.administrator);
         }
     }
     // The digest covers the former id, so founders notice if they mean different clusters.
     file.id = joint_id_at_level(digest(&file), LEVEL);
-    install(dir, &file.to_toml_with(&hosts), Some(like::saved(dir, old)), days)
+    install(dir, &file.to_toml_with(&hosts), Some(former::saved(dir, old)), days)
 }
 
 /// Writes a cluster file, the certificate of this machine's replica, and any `other` file.
