@@ -106,7 +106,7 @@ impl<S: Service> Suspicion<'_, S> {
 
     fn forward(&mut self, digest: &Digest) {
         if let Some(body) = self.pool.get(digest).filter(|body| body.is_waiting()) {
-            self.relay.push(body.request.client, Relayed::Copy, *digest);
+            self.relay.push(body.request.client, Relayed::Copy(body.request.bytes()), *digest);
         }
     }
 }

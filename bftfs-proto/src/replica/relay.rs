@@ -4,7 +4,7 @@
 //! These share a stream with the votes, which never wait here. A replica does not know how fast its
 //! uplink is, but a prepared batch shows that votes get through. So that fills the budget, and adds
 //! room for the copies of as many small requests. Time alone fills it only as fast as any link can
-//! carry. Clients take turns.
+//! carry. Clients take turns, and those whose next message is short come first.
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use core::ops::Bound::{Excluded, Unbounded};
@@ -18,13 +18,16 @@ const BURST_BYTES: usize = 64 << 10;
 /// The bytes that a STATUS period adds: 330 kbit/s.
 const PERIOD_BYTES: usize = 4 << 10;
 
+/// The size up to which the copy of a request is short, like an offer.
+const SHORT_BYTES: usize = 1 << 10;
+
 /// What the other replicas are told of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Relayed {
     /// All of them get an offer.
     Offer,
-    /// The primary gets a copy.
-    Copy,
+    /// The primary gets a copy, of so many bytes.
+    Copy(usize),
 }
 
 /// See the module.
@@ -33,8 +36,8 @@ pub(super) struct Relay {
     /// None is empty.
     queues: BTreeMap<ClientId, VecDeque<(Relayed, Digest)>>,
     queued: BTreeSet<(Relayed, Digest)>,
-    /// The client that had the last turn.
-    last: ClientId,
+    /// The clients that had the last turn for a short message and for a long one.
+    last: [ClientId; 2],
     spent_bytes: usize,
     /// What the last batch has added to [`BURST_BYTES`].
     earned_bytes: usize,
@@ -54,12 +57,17 @@ impl Relay {
 
     /// What may be sent next. The caller [charges](Self::charge) its size.
     pub(super) fn pop(&mut self) -> Option<(Relayed, Digest)> {
-        let mut clients = self.queues.range((Excluded(self.last), Unbounded)).chain(&self.queues);
-        self.last = *clients.next().filter(|_| self.is_due())?.0;
-        let queue = self.queues.get_mut(&self.last)?;
+        let is_long = |queue: &VecDeque<_>| matches!(queue[0], (Relayed::Copy(bytes), _) if bytes > SHORT_BYTES);
+        let (kind, client) = (0..2).filter(|_| self.is_due()).find_map(|kind| {
+            let later = self.queues.range((Excluded(self.last[kind]), Unbounded));
+            let found = later.chain(&self.queues).find(|(_, it)| usize::from(is_long(it)) == kind);
+            Some((kind, *found?.0))
+        })?;
+        self.last[kind] = client;
+        let queue = self.queues.get_mut(&client)?;
         let next = queue.pop_front()?;
         if queue.is_empty() {
-            self.queues.remove(&self.last);
+            self.queues.remove(&client);
         }
         self.queued.remove(&next);
         Some(next)
@@ -118,5 +126,14 @@ mod tests {
         relay.retain(|digest| digest.0[0] != 14);
         relay.on_prepared(0);
         assert_eq!((drain(relay), relay.is_due()), ([13, 15, 16].into(), false));
+    }
+
+    #[test]
+    fn short_messages_wait_for_no_long_one_of_another_client() {
+        let relay = &mut Relay::default();
+        for (client, bytes) in [(1, 2000), (2, 2000), (3, 200), (4, 2000), (5, 200)] {
+            relay.push(ClientId(client.into()), Relayed::Copy(bytes), Digest([client; 32]));
+        }
+        assert_eq!(drain(relay), [3, 5, 1, 2]);
     }
 }

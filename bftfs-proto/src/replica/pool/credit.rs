@@ -91,8 +91,12 @@ impl Pool {
         self.get(digest).filter(|body| body.is_unoffered).is_none_or(|body| {
             let client = body.request.client;
             let own = flight.of_clients.get(&client).copied().unwrap_or(0);
-            own < self.credit_of(client) && flight.all < self.common_credit.0
+            own < self.credit_of(client) && self.has_common_credit(flight)
         })
+    }
+
+    pub(super) fn has_common_credit(&self, flight: &InFlight) -> bool {
+        flight.all < self.common_credit.0
     }
 
     pub(in crate::replica) fn note_fetch(&mut self, digest: &Digest, by: ReplicaId) {

@@ -36,7 +36,7 @@ impl Pool {
         mut admit: impl FnMut(&Digest, &HeldRequest) -> bool,
     ) -> Vec<Digest> {
         let (mut batch, mut bytes) = (Vec::new(), 0);
-        let clients = self.waiting_clients();
+        let (clients, has_common_credit) = (self.waiting_clients(), self.has_common_credit(flight));
         let share = match clients {
             0 | 1 => BATCH_REQUESTS_MAX,
             several => (BATCH_REQUESTS_MAX / several.max(4)).max(1),
@@ -67,7 +67,8 @@ impl Pool {
                         continue;
                     }
                     body.signed = Signed::Checked;
-                    if batch.is_empty() {
+                    // One that needs no credit takes no turn from those that wait for some.
+                    if batch.is_empty() && has_common_credit {
                         self.turns.was_large = for_large;
                     }
                     flight.add(body);

@@ -4,7 +4,7 @@ use bftfs_fs::{Operation, Touch};
 use bftfs_proto::auth::Signature;
 use bftfs_proto::config::{BULK_BYTES, CLIENT_SESSIONS_MAX};
 use bftfs_proto::message::{Complaint, Lease, Message, Read, Request};
-use bftfs_proto::types::{Mono, Principal, ReplicaId};
+use bftfs_proto::types::{Mono, ReplicaId};
 use fastrand::Rng;
 
 use super::accomplice::{Accomplice, all};
@@ -43,8 +43,8 @@ pub(crate) enum Tactic {
     Complain,
     /// Sends the backups requests ahead of their turn, so that they are late under each primary.
     OutOfTurn,
-    /// Announces large requests to the primary alone and early, so that it is more patient than the
-    /// backups. Its own replica never offers them.
+    /// Announces large requests to the primary alone and early, so that only it needs offers for
+    /// them. Its own replica never offers them.
     AnnounceEarly,
 }
 
@@ -206,8 +206,6 @@ impl Accomplice {
         {
             self.send(all(), request);
         }
-        // The primary waits only for a replica that makes offers at all.
-        self.posts.push((Principal::Replica(self.replica), all(), Message::Offers(Vec::new())));
     }
 
     /// Has one request ordered in each view, and complains of it from then on.

@@ -47,7 +47,6 @@ fn seeds_on_sites_find_each_way_to_delay_other_clients() {
         (Fault::NoOffers, "I59", 2),
         (Fault::AllOffers, "I67", 7),
         (Fault::SilenceAll, "I60", 3),
-        (Fault::SharedTimeout, "I60", 299),
         (Fault::KeepRevoked, "I61", 3),
     ] {
         let finds =

@@ -338,3 +338,18 @@ fn bulk_does_not_overtake_a_large_request_of_its_mount() {
     millis(net, ticket);
     assert_eq!(proposed(net)[..2], [first, second]);
 }
+
+/// The primary needs offers for a request that needs none at replica 1, and no copy gets through.
+#[test]
+fn a_backup_does_not_suspect_a_primary_that_waits_for_offers_of_a_small_request() {
+    let scene = &mut Scene::new(true);
+    let net = &mut scene.net;
+    let mut rogue = Rogue::new(net);
+    let request = rogue.next(net, write(scene.log, 0, BULK_BYTES));
+    net.lose(|it| matches!(it.message, Message::Data(Data::Request(_))));
+    rogue.say(net, &[0], &offers(USER, &[request.digest(&net.cluster.id)]));
+    rogue.send(net, &[0, 1], &request);
+    net.run(3 * SECOND);
+    let status = net.hosts[1].replica.status();
+    assert!(status.waiting == 1 && status.suspicions.is_empty(), "{}", net.summary());
+}
