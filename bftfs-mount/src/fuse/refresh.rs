@@ -288,7 +288,7 @@ impl Fuse {
                 kernel.aside(move |_| {
                     volume.mapped().reads.wait_for_pause(READ_PATIENCE);
                     call.finish(result);
-                })
+                });
             }
             _ => call.finish(result),
         })

@@ -175,6 +175,21 @@ impl Seen {
         history.schedules.iter().for_each(|it| line("schedule", it.to_string()));
         history.retained.iter().for_each(|it| line("retained", it.to_string()));
         self.reservations.iter().for_each(|it| line("reserved", it.to_string()));
+        self.disk_lines(&mut line);
+        let days = self.certificate_days.map(|days| match days {
+            LASTING_DAYS.. => "does not expire".to_owned(),
+            _ => format!("{days} days left"),
+        });
+        line("certificate", days.unwrap_or_else(|| "cannot be read".to_owned()));
+        let Self { version, level, agreed_level, .. } = self;
+        let below = self.below_level.iter();
+        let below: String = below.map(|id| format!("; replica {id} has not reported it")).collect();
+        let own = format!("{version}, level {level}{below}");
+        line("version", format!("{own}; the cluster is at level {agreed_level}"));
+        lines.join("\n") + "\n"
+    }
+
+    fn disk_lines(&self, mut line: impl FnMut(&str, String)) {
         let scarce = match self.disk.space {
             DiskSpace::Enough => "",
             DiskSpace::Low => ", LOW: mounts wait for their changes",
@@ -192,17 +207,6 @@ impl Seen {
         if let refused @ 1.. = self.store.refused {
             line("REFUSED", format!("{refused} blocks cannot be read from the bucket"));
         }
-        let days = self.certificate_days.map(|days| match days {
-            LASTING_DAYS.. => "does not expire".to_owned(),
-            _ => format!("{days} days left"),
-        });
-        line("certificate", days.unwrap_or_else(|| "cannot be read".to_owned()));
-        let Self { version, level, agreed_level, .. } = self;
-        let below = self.below_level.iter();
-        let below: String = below.map(|id| format!("; replica {id} has not reported it")).collect();
-        let own = format!("{version}, level {level}{below}");
-        line("version", format!("{own}; the cluster is at level {agreed_level}"));
-        lines.join("\n") + "\n"
     }
 
     /// The title, the verdict and the replicas.

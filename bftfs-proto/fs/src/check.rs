@@ -237,13 +237,7 @@ impl Tables {
             table::RESERVED => reservations::read(key, entry)?,
             table::GUARD => read_guard(key, &read()?)?,
             table::CLIENT if key == REGISTRY_KEY => self.registry = Some(record(&read()?)?),
-            table::CLIENT => {
-                let (client, _, closed) = registry::decode(&read()?)?;
-                if let Some(ClosedClient { rule, .. }) = closed {
-                    (client.rule.is_none() && !rule.admin && rule.check().is_ok()).then_some(())?;
-                }
-                self.clients.insert(layout::client_of(key)?, client);
-            }
+            table::CLIENT => self.read_client(key, &read()?)?,
             table::INDEX if key == INDEX_KEY && !entry.is_empty() => {
                 self.indexed_below = Some(read()?.to_vec());
             }
@@ -262,6 +256,15 @@ impl Tables {
             | table::RANGE => self.read_delegation(key, &read()?)?,
             _ => return None,
         }
+        Some(())
+    }
+
+    fn read_client(&mut self, key: &[u8], bytes: &[u8]) -> Option<()> {
+        let (client, _, closed) = registry::decode(bytes)?;
+        if let Some(ClosedClient { rule, .. }) = closed {
+            (client.rule.is_none() && !rule.admin && rule.check().is_ok()).then_some(())?;
+        }
+        self.clients.insert(layout::client_of(key)?, client);
         Some(())
     }
 

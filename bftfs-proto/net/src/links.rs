@@ -82,6 +82,7 @@ impl From<Code> for quinn::VarInt {
 
 /// An event on the links.
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "nearly all are messages, which a box would slow")]
 pub enum Event {
     /// A message arrived. Its MAC, encoding and shape are valid.
     Message(Principal, Verified<Message>),

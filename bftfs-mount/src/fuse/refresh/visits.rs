@@ -146,7 +146,7 @@ impl Fuse {
     pub(in crate::fuse) fn find_visited(&self, visit: &Visit, reply: ReplyEntry) {
         match self.void_attributes(visit) {
             Some(void) => {
-                reply.entry_with_ttls(&Duration::ZERO, &Duration::ZERO, &void, GENERATION)
+                reply.entry_with_ttls(&Duration::ZERO, &Duration::ZERO, &void, GENERATION);
             }
             None => reply.error(Errno::ENOENT),
         }
