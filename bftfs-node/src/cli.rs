@@ -151,6 +151,10 @@ enum Command {
         /// The replica's status socket
         #[arg(long, default_value = "/var/lib/bftfs/status.sock")]
         socket: PathBuf,
+        /// The cold name of another replica that shares the bucket, whose objects are not this
+        /// one's to remove. Can be repeated
+        #[arg(long, value_name = "NAME")]
+        shared_with: Vec<String>,
         /// Print JSON
         #[arg(long)]
         json: bool,
@@ -427,7 +431,9 @@ fn execute(command: Command) -> anyhow::Result<ExitCode> {
                 return Ok(ExitCode::FAILURE);
             }
         }
-        Command::Purge { socket, json } => return purge::run(&socket, json),
+        Command::Purge { socket, shared_with, json } => {
+            return purge::run(&socket, &shared_with, json);
+        }
         Command::Rotate { socket } => drop(ask(&socket, OperatorCommand::Rotate)?),
         Command::Status { sockets, check: true, .. } => return Ok(status::check::run(&sockets)),
         Command::Status { sockets, watch: true, .. } => status::watch(&sockets),

@@ -332,26 +332,6 @@ fn asking_for_the_present_address_of_a_replica_ends_an_own_request() {
 }
 
 #[test]
-fn all_who_erase_a_file_learn_what_keeps_it() {
-    on_a_mount(
-        r#"
-        admin retain cases --for 7y --grace 1h; mkdir m/cases/sub
-        admin snapshot take empty; echo private >m/cases/scan; admin snapshot take monday
-        echo private >m/cases/new; mv m/cases/{new,scan}; admin snapshot take tuesday
-        admin set dev --admin; admin approvals 2
-        fails 'an earlier file with this path: monday' admin erase cases/scan
-        ln m/cases/scan m/cases/sub/twin; who=dev
-        number=$(admin approvals | sed -n 's/.*admin approve //p')
-        for command in approvals 'approvals --json' "approve $number"; do
-            said=$(admin $command 2>&1)
-            [[ $said == *'2 names'*/cases/sub/twin*'have it: tuesday'*'this path: monday'* ]]
-            [[ $said != *empty* ]]
-        done
-        "#,
-    );
-}
-
-#[test]
 fn json_has_ordinary_names_as_they_are() {
     on_a_mount(
         r#"
@@ -418,30 +398,6 @@ fn a_diff_shows_that_a_path_became_a_link() {
         ln -sf other m/conf; ln -s other m/new; sync m; admin snapshot take link
         [[ $(admin snapshot diff file link conf) == 'M ./conf' ]]
         [[ $(admin snapshot diff link file new) == '- ./new' ]]
-        "#,
-    );
-}
-
-#[test]
-fn erase_finds_an_earlier_file_after_its_directory_was_renamed() {
-    on_a_mount(
-        r#"
-        admin retain cases --for 7y --grace 1h; mkdir m/cases/in; echo private >m/cases/in/scan
-        admin snapshot take monday; echo private >m/cases/in/new; mv m/cases/in/{new,scan}
-        mv m/cases/{in,filed}; sync m
-        [[ $(admin erase cases/filed/scan) == *'an earlier file with this path: monday' ]]
-        "#,
-    );
-}
-
-#[test]
-fn the_list_of_approvals_searches_no_large_tree_for_links() {
-    on_a_mount(
-        r#"
-        admin retain cases --for 7y; mkdir m/cases/many; touch m/cases/scan m/cases/many/{1..256}
-        ln m/cases/{scan,many/twin}; sync m; admin set dev --admin; admin approvals 2
-        fails /cases/many/twin admin erase cases/scan
-        said=$(admin approvals); [[ $said == *'2 names'*'find -inum'* && $said != *twin* ]]
         "#,
     );
 }

@@ -20,6 +20,7 @@ mod damage;
 #[path = "../../bftfs-mount/tests/mount/effort.rs"]
 mod effort;
 mod ending;
+mod erasure;
 mod evidence;
 mod expired_locks;
 mod extract;

@@ -111,7 +111,7 @@ fn a_case_arrives_within_its_grace_and_is_held_and_a_wrong_file_is_erased() {
         bash(lab, OPTIONS)?;
         says("snapshot take before", 0, "done")?;
         says("hold /cases/17/", 0, "put \"/cases/17\" on hold")?;
-        says("erase cases/bad", 0, "these snapshots still have it: before")?;
+        says("erase cases/bad", 0, "also in the snapshots before")?;
         bash(lab, HELD)?;
         let answer = retention(lab, "b/cases/17/sub/closed/fixed")?;
         ensure!(answer.ends_with("Z append-only frozen held"), "{answer}");
@@ -121,12 +121,12 @@ fn a_case_arrives_within_its_grace_and_is_held_and_a_wrong_file_is_erased() {
             ("retained", 0, "for 8y, append-only, grace 1h\n    \"/cases/17\" on hold since"),
             ("retained --json", 0, r#""path":"/cases/17""#),
             ("erase cases/17/text", 1, "a hold covers"),
-            ("erase cases/bad", 1, "there is no"),
+            ("erase cases/never", 1, "there is no"),
             ("hold /mnt/cases", 1, "in no retained directory"),
             ("hold cases/../logs", 2, "without `..`"),
             ("retain cases --for 8y --grace forever", 2, "the longest grace is 30d"),
             ("release cases/17", 0, "RELEASE"),
-            ("erase cases/17/text", 0, "has 2 names"),
+            ("erase cases/17/text", 1, "it has another name"),
             ("log", 0, "ERASE \"/cases/bad\""),
         ] {
             says(line, status, text)?;

@@ -11,6 +11,7 @@ mod s3;
 mod settings;
 #[cfg(test)]
 mod tests;
+mod versions;
 
 use std::fmt;
 use std::ops::Range;
@@ -20,7 +21,7 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use bftfs_store::bucket::{BucketCalls, BucketError, NamePage, OpenBucket};
+use bftfs_store::bucket::{BucketCalls, BucketError, NamePage, OpenBucket, VersionPage};
 use bytes::Bytes;
 use nix::sys::signal::{SigSet, Signal};
 use parking_lot::RwLock;
@@ -159,6 +160,24 @@ impl BucketCalls for Bucket {
             match &*backend {
                 Backend::Directory(directory) => directory.list_page(&folder).await,
                 Backend::S3(s3) => s3.list_page(&folder, from).await,
+            }
+        })
+    }
+
+    fn list_folders(&self, from: Option<String>) -> Result<NamePage, BucketError> {
+        self.call("list", "the cold names", 0, |backend, _| async move {
+            match &*backend {
+                Backend::Directory(directory) => directory.list_folders().await,
+                Backend::S3(s3) => s3.list_folders(from).await,
+            }
+        })
+    }
+
+    fn list_versions(&self, from: Option<(String, String)>) -> Result<VersionPage, BucketError> {
+        self.call("list", "the versions", 0, |backend, _| async move {
+            match &*backend {
+                Backend::Directory(_) => Ok(VersionPage::default()),
+                Backend::S3(s3) => s3.list_versions(from).await,
             }
         })
     }

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, ensure};
 use bftfs_config::Identity;
 use bftfs_config::identity::days_left;
+use bftfs_fs::history::RemovedSearch;
 use bftfs_fs::policy::{Lapse, PolicyOutput, ReplicaPolicy, TICK_NANOS};
 use bftfs_fs::{AwaitedFiles, FileSystem, registry, removed_files, replicas_below};
 use bftfs_host::{HostStore as _, ReplicaHost};
@@ -150,6 +151,7 @@ struct Driver {
     registry_version: u64,
     members: MemberWatch,
     witness: Witness,
+    removed_search: RemovedSearch,
     inquiries: Inquiries,
     watch: Watch,
     /// The level of this program.
@@ -194,6 +196,7 @@ impl Driver {
             registry_version: 0,
             members: MemberWatch::new(node.me, &node.file, &node.data),
             witness: Witness::open(&node.data, node.file.id),
+            removed_search: RemovedSearch::default(),
             inquiries: Inquiries::default(),
             watch: Watch::default(),
             level: levels().0,
@@ -491,6 +494,7 @@ impl Driver {
                 stored_seq,
                 store,
                 is_journal_purged,
+                snapshots: self.removed_search.step(self.replica.tree()),
                 data,
             });
         }
@@ -504,6 +508,7 @@ impl Driver {
                 info!("an operator has dead bytes purged");
                 self.blocks.purge();
                 self.journal.purge();
+                self.removed_search = RemovedSearch::default();
             }
             OperatorCommand::Checkpoint => self.replica.certifier.request(),
             OperatorCommand::Scrub => {

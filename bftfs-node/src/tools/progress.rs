@@ -26,6 +26,12 @@ pub(crate) fn progress_names(what: &'static str) -> ProgressBar {
     progress_bar(what).with_style(style.expect("the template is valid"))
 }
 
+/// The same for names and blocks together.
+pub(crate) fn progress_records(what: &'static str) -> ProgressBar {
+    let style = ProgressStyle::with_template("{msg} {human_pos} names and blocks, {elapsed}");
+    progress_bar(what).with_style(style.expect("the template is valid"))
+}
+
 /// A progress bar for so many packs.
 pub(crate) fn progress_packs(what: &'static str, count: usize) -> ProgressBar {
     let style = ProgressStyle::with_template("{msg} {wide_bar} {pos}/{len} packs {eta}");

@@ -2,7 +2,8 @@
 //! its bucket.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
@@ -14,10 +15,11 @@ use bftfs_ops::{OperatorCommand, ask};
 use bftfs_store::{ColdReport, Leftover};
 use serde::Deserialize;
 
-use super::former_data;
 use super::progress::progress_bar;
+use super::text::plain;
 
 const POLL: Duration = Duration::from_millis(200);
+const ATTEMPTS_MAX: usize = 4;
 /// For how long mounts may take to let removed files go, and anything else to make progress.
 const OPEN_PATIENCE: Duration = Duration::from_secs(100);
 const PATIENCE: Duration = Duration::from_secs(300);
@@ -39,8 +41,13 @@ struct Store {
 impl Status {
     fn ask(socket: &Path, begins: bool) -> anyhow::Result<Self> {
         const NEEDS: &str = "`purge` needs a running replica of this release";
-        let line = ask(socket, OperatorCommand::Purge { begins }).context(NEEDS)?;
-        serde_json::from_str(&line).context(NEEDS)
+        let once = || Ok(serde_json::from_str(&ask(socket, OperatorCommand::Purge { begins })?)?);
+        // On a busy machine the command can come so late that the replica sends its plain status.
+        let is_late = |it: &anyhow::Result<Self>| {
+            it.as_ref().is_err_and(anyhow::Error::is::<serde_json::Error>)
+        };
+        let found = std::iter::repeat_with(once).take(ATTEMPTS_MAX).find(|it| !is_late(it));
+        found.unwrap_or_else(once).context(NEEDS)
     }
 
     /// Whether the store has a checkpoint for each request so far.
@@ -87,18 +94,35 @@ impl Status {
         }
         Ok(now)
     }
+
+    /// Waits until the cluster has freed and erased all that it can. Each batch does some of that.
+    fn after_garbage(mut self, socket: &Path) -> anyhow::Result<Self> {
+        while self.purge.has_garbage {
+            self = self.after_checkpoint(socket)?;
+        }
+        Ok(self)
+    }
+
+    /// What changes while the purge gets on, beside the store's report.
+    fn progress(&self) -> (Option<u64>, Option<&u64>) {
+        (self.store.cold.as_ref().map(|it| it.unknown.pages), self.purge.snapshots.as_ref().err())
+    }
 }
 
-/// Succeeds if nothing is left.
-pub(crate) fn run(socket: &Path, as_json: bool) -> anyhow::Result<ExitCode> {
+/// Succeeds if nothing is left. `shared_with` has the cold names of other replicas.
+pub(crate) fn run(
+    socket: &Path,
+    shared_with: &[String],
+    as_json: bool,
+) -> anyhow::Result<ExitCode> {
     let bar = progress_bar("waiting for checkpoints and mounts");
     bar.tick();
-    let mut now = Status::ask(socket, false)?.after_checkpoint(socket)?;
+    // An erasure removes further files until it has ended.
+    let mut now = Status::ask(socket, false)?.after_checkpoint(socket)?.after_garbage(socket)?;
     // The contents of a removed file are live until the mounts and later batches have freed them.
     let (began, mut open) = (Instant::now(), now.purge.removed_files.clone());
-    while now.purge.has_garbage || !open.is_empty() && began.elapsed() < OPEN_PATIENCE {
-        ensure!(began.elapsed() < PATIENCE, "the cluster still frees removed files: try later");
-        now = now.next(socket, now.purge.has_garbage && now.is_stored())?;
+    while !open.is_empty() && began.elapsed() < OPEN_PATIENCE {
+        now = now.next(socket, false)?.after_garbage(socket)?;
         if open.len() == REMOVED_FILES_MAX {
             open.clone_from(&now.purge.removed_files);
         }
@@ -111,14 +135,17 @@ pub(crate) fn run(socket: &Path, as_json: bool) -> anyhow::Result<ExitCode> {
     let (request, mut changed) = (now.purge.store.requested + 1, Instant::now());
     let mut goal = 0;
     let is_done = |now: &Status| now.purge.store.finished >= request;
-    let is_over = |now: &Status| now.purge.is_journal_purged && now.has_searched(request);
+    let is_over = |now: &Status| {
+        now.purge.is_journal_purged && now.has_searched(request) && now.purge.snapshots.is_ok()
+    };
+    now = now.next(socket, false)?;
     while !(is_done(&now) && is_over(&now)) && changed.elapsed() < PATIENCE {
         let is_awaited = now.purge.store.awaits == Some(Leftover::Checkpoint);
         let wants_checkpoint = (is_awaited || !now.purge.is_journal_purged) && now.is_stored();
         let next = now.next(socket, wants_checkpoint)?;
         if next.purge.store != now.purge.store {
             (changed, goal) = (Instant::now(), next.cold_goal());
-        } else if next.awaits_uploads(goal) {
+        } else if next.awaits_uploads(goal) || next.progress() != now.progress() {
             changed = Instant::now();
         }
         now = next;
@@ -126,67 +153,130 @@ pub(crate) fn run(socket: &Path, as_json: bool) -> anyhow::Result<ExitCode> {
         bar.set_position(now.purge.store.done_bytes);
     }
     bar.finish_and_clear();
-    let has_searched = now.has_searched(request);
-    if let Some(cold) = now.store.cold.as_mut().filter(|_| !has_searched) {
-        cold.unknown.error = Some("the bucket does not list its objects".into());
-        cold.unknown.is_refused = false;
-    }
     // A replica in a container knows its directory by another path.
-    let places = [Path::new(&now.purge.data), &socket.with_file_name(".")];
-    let former = places.into_iter().filter_map(former_data::count_aside).max();
-    if former.is_none() {
-        eprintln!("not checked: before-restore-* in the data directory, which is not visible here");
+    let places = [socket.with_file_name("."), PathBuf::from(&now.purge.data)];
+    let data = places.iter().find(|it| it.join("identity").exists());
+    let former = data.map_or(Err(ErrorKind::NotFound.into()), |it| former_data(it));
+    let mut findings = Findings::of(&now, request, &open, shared_with);
+    match former {
+        Ok(all) => findings.name(
+            Leftover::FormerData,
+            all.iter().map(|it| plain(it.as_os_str().as_encoded_bytes())),
+        ),
+        Err(why) => findings.unchecked.push(format!(
+            "former data in {}: {why}. Run this where the data directory can be read",
+            now.purge.data
+        )),
     }
-    now.purge.store.left.insert(Leftover::FormerData, former.unwrap_or(0));
-    Ok(report(&now, is_done(&now), &open, as_json))
+    Ok(findings.report(&now, &open, as_json))
 }
 
-/// Says what is left beside the `open` files, and returns the exit status.
-fn report(now: &Status, is_done: bool, open: &[u64], as_json: bool) -> ExitCode {
-    let (store, cold) = (&now.purge.store, now.store.cold.clone().unwrap_or_default());
-    let mut left: BTreeMap<_, _> = store.left.clone();
-    left.extend([
-        (Leftover::OpenFiles, open.len() as u64),
-        (
-            Leftover::Evidence,
-            now.proofs.iter().filter(|it| it.ends_with("-requests")).count() as u64,
-        ),
-        (Leftover::Unknown, cold.unknown.objects),
-        (Leftover::Journal, (!now.purge.is_journal_purged).into()),
-    ]);
-    if !is_done {
-        left.insert(store.awaits.unwrap_or(Leftover::Bucket), store.undeleted.max(1) as u64);
+/// The former data directories at any depth inside a directory.
+fn former_data(dir: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut found = Vec::new();
+    for entry in dir.read_dir()? {
+        let entry = entry?;
+        let name = entry.file_name();
+        if !entry.file_type()?.is_dir() || name == "lost+found" {
+            continue;
+        }
+        // A restore of release 0.5.0 moves `identity` last.
+        let is_aside = name.as_encoded_bytes().starts_with(b"before-restore-");
+        if is_aside || entry.path().join("identity").try_exists()? {
+            found.push(entry.path());
+        } else {
+            found.extend(former_data(&entry.path())?);
+        }
     }
-    left.retain(|_, count| *count > 0);
-    // With a key that may not list, a second try would tell no more.
-    let is_known = cold.unknown.error.is_none() || cold.unknown.is_refused;
-    let (purged, bytes) = (left.is_empty() && is_known, store.done_bytes);
-    let status = ExitCode::from(if left.is_empty() { 2 * u8::from(!purged) } else { 1 });
-    if as_json {
-        let report = serde_json::json!({
-            "purged": purged, "visited_bytes": bytes, "left": left, "open_inodes": open,
-            "cold_name": cold.name, "listing_error": cold.unknown.error,
-        });
-        println!("{report}");
-        return status;
+    found.sort();
+    Ok(found)
+}
+
+/// What is left, and what nobody has looked at.
+struct Findings {
+    left: BTreeMap<Leftover, u64>,
+    /// Where that is, for the kinds that have names.
+    names: BTreeMap<Leftover, Vec<String>>,
+    unchecked: Vec<String>,
+}
+
+impl Findings {
+    fn name(&mut self, what: Leftover, names: impl Iterator<Item = String>) {
+        let names = Vec::from_iter(names);
+        if !names.is_empty() {
+            self.left.insert(what, names.len() as u64);
+            self.names.insert(what, names);
+        }
     }
-    left.iter().for_each(|(what, count)| println!("left: {} ({count})", describe(*what)));
-    open.iter().for_each(|ino| println!("open: inode {ino}"));
-    if let Some(why) = cold.problem.filter(|_| !purged) {
-        println!("the bucket fails: {}", why.replace(char::is_control, " "));
+
+    fn of(now: &Status, request: u64, open: &[u64], shared_with: &[String]) -> Self {
+        let (store, cold) = (&now.purge.store, now.store.cold.clone().unwrap_or_default());
+        let mut left = store.left.clone();
+        let proofs = now.proofs.iter().filter(|it| it.ends_with("-requests"));
+        left.extend([
+            (Leftover::OpenFiles, open.len() as u64),
+            (Leftover::Evidence, proofs.count() as u64),
+            (Leftover::Unknown, cold.unknown.objects),
+            (Leftover::Journal, (!now.purge.is_journal_purged).into()),
+        ]);
+        if store.finished < request {
+            left.insert(store.awaits.unwrap_or(Leftover::Bucket), store.undeleted.max(1) as u64);
+        }
+        left.retain(|_, count| *count > 0);
+        let silence =
+            (!now.has_searched(request)).then(|| "the bucket does not list its objects".into());
+        let unchecked = [
+            ("unknown objects", silence.or(cold.unknown.error)),
+            ("versions and former cold names", store.listing_error.clone()),
+            ("snapshots", now.purge.snapshots.is_err().then(|| "the search has not ended".into())),
+        ];
+        let unchecked =
+            unchecked.into_iter().filter_map(|(what, why)| Some(format!("{what}: {}", why?)));
+        let mut findings = Self { left, names: BTreeMap::new(), unchecked: unchecked.collect() };
+        let is_own = |name: &String| cold.name.as_ref() == Some(name);
+        let former = store.cold_names.iter().filter(|it| !is_own(it) && !shared_with.contains(it));
+        findings.name(Leftover::FormerNames, former.map(|it| format!("{it}/")));
+        let versions = store.versions.keys().filter(|it| is_own(it) || !shared_with.contains(it));
+        findings.name(Leftover::Versions, versions.map(|it| format!("{it}/")));
+        findings.name(Leftover::Snapshots, now.purge.snapshots.iter().flatten().cloned());
+        findings
     }
-    if let Some(why) = cold.unknown.error {
-        println!("not checked: unknown objects: {}", why.replace(char::is_control, " "));
+
+    /// Says what is left beside the `open` files, and returns the exit status.
+    fn report(&self, now: &Status, open: &[u64], as_json: bool) -> ExitCode {
+        let Self { left, names, unchecked } = self;
+        let (cold, store) = (now.store.cold.clone().unwrap_or_default(), &now.purge.store);
+        let (purged, bytes) = (left.is_empty() && unchecked.is_empty(), store.done_bytes);
+        let status = ExitCode::from(if left.is_empty() { 2 * u8::from(!purged) } else { 1 });
+        if as_json {
+            let report = serde_json::json!({
+                "purged": purged, "visited_bytes": bytes, "left": left, "names": names,
+                "not_checked": unchecked, "open_inodes": open, "cold_name": cold.name,
+                "listing_error": cold.unknown.error.as_ref().or(store.listing_error.as_ref()),
+            });
+            println!("{report}");
+            return status;
+        }
+        for (what, count) in left {
+            println!("left: {} ({count})", describe(*what));
+            names.get(what).into_iter().flatten().for_each(|name| println!("    {name}"));
+        }
+        open.iter().for_each(|ino| println!("open: inode {ino}"));
+        if let Some(why) = cold.problem.filter(|_| !purged) {
+            println!("the bucket fails: {}", why.replace(char::is_control, " "));
+        }
+        unchecked
+            .iter()
+            .for_each(|it| println!("not checked: {}", it.replace(char::is_control, " ")));
+        if purged {
+            println!(
+                "done: packs of {bytes} bytes were rewritten, and no dead bytes are left here"
+            );
+        } else {
+            println!("not done: removed contents may stay there. Then run the command again");
+        }
+        status
     }
-    if let Some(name) = cold.name {
-        println!("not checked: objects outside {name}/, such as those of a former identity");
-    }
-    if purged {
-        println!("done: packs of {bytes} bytes were rewritten, and no dead bytes are left here");
-    } else {
-        println!("not done: removed contents may stay there. Then run the command again");
-    }
-    status
 }
 
 fn describe(what: Leftover) -> &'static str {
@@ -203,8 +293,15 @@ fn describe(what: Leftover) -> &'static str {
         Leftover::NoRoom => "packs whose live blocks have no room: free some on the disk",
         Leftover::Undeleted => "packs and objects that could not be deleted: see the log",
         Leftover::Journal => "old segments of the journal: see the log, and the free space",
-        Leftover::FormerData => {
-            "before-restore-* in the data directory, maybe last copies: remove it"
+        Leftover::FormerData => "former data directories, maybe last copies: remove them",
+        Leftover::FormerNames => {
+            "objects under other cold names, maybe last copies: delete them, or give --shared-with \
+             for those of other replicas"
+        }
+        Leftover::Versions => "deleted objects that the bucket keeps: expire noncurrent versions",
+        Leftover::Snapshots => {
+            "snapshots with files that were removed and not erased: remove them, or erase those \
+             files if they were retained"
         }
     }
 }

@@ -24,6 +24,15 @@ pub trait BucketCalls: fmt::Debug + fmt::Display + Send + Sync {
     fn delete(&self, name: &str) -> Result<(), BucketError>;
     /// Lists some of the objects in a folder. `from` is the `next` of the page before.
     fn list_page(&self, folder: &str, from: Option<String>) -> Result<NamePage, BucketError>;
+    /// Lists some of the folders that have objects, as [`Self::list_page`] does. By default, nobody
+    /// else uses the bucket.
+    fn list_folders(&self, _from: Option<String>) -> Result<NamePage, BucketError> {
+        Ok(NamePage::default())
+    }
+    /// Lists some of the deleted or replaced objects that the server keeps, by default none.
+    fn list_versions(&self, _from: Option<(String, String)>) -> Result<VersionPage, BucketError> {
+        Ok(VersionPage::default())
+    }
     /// Makes present and later calls fail at once. A present one may still take effect.
     fn close(&self) {}
 }
@@ -38,6 +47,15 @@ pub struct NamePage {
     pub objects: Vec<(String, Stamp)>,
     /// Where the listing goes on, unless this is its end.
     pub next: Option<String>,
+}
+
+/// A part of the listing of noncurrent versions.
+#[derive(Debug, Default)]
+pub struct VersionPage {
+    /// The name of each version's object, with its folder.
+    pub names: Vec<String>,
+    /// The key and the version after which the listing goes on, unless this is its end.
+    pub next: Option<(String, String)>,
 }
 
 /// A bucket with its settings.

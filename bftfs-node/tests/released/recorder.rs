@@ -208,6 +208,7 @@ fn scenes_of_level_6(script: &mut Script) {
     script.first_scene("seals", of_level_5, seals::seals);
     script.first_scene("admissions with a subtree", (of_level_5.0, 2), seals::admissions);
     script.first_scene("closed restores", of_level_5, successions::readmissions);
+    script.first_scene("erasure from snapshots", of_level_5, level6::erasure);
 }
 
 fn cluster_file() -> String {

@@ -101,4 +101,11 @@ fn a_backup_and_unknown_objects_are_named_and_then_the_bucket_is_purged() {
     assert_eq!(purge(&cluster), (1, json!({"unknown": 1})));
     assert_eq!(marked(&cluster), Vec::<PathBuf>::new());
     assert!(files_below(&folder).contains(&unknown));
+
+    let other = "0123456789abcdef".repeat(2);
+    fs::create_dir(folder.with_file_name(&other)).unwrap();
+    fs::rename(&unknown, folder.with_file_name(&other).join("1.pack")).unwrap();
+    assert_eq!(purge(&cluster), (1, json!({"former_names": 1})));
+    let shared = format!("purge --socket replica-0/data/status.sock --shared-with {other}");
+    assert_eq!(said(&mut node(&cluster, &shared)).0, 0);
 }

@@ -2,6 +2,7 @@
 
 mod authors;
 mod delegations;
+mod erasure;
 mod files;
 mod history;
 mod limbo;
@@ -95,6 +96,7 @@ pub fn check_with(tree: &Tree, tally: &mut dyn CheckNotes) -> Vec<Inconsistency>
     tables.check_clients();
     tables.check_index(view);
     tables.check_history(view);
+    tables.check_erasures(view);
     tables.check_reservations(view);
     tables.check_delegations(view);
     let level = view.get::<Levels>(layout::LEVEL_KEY).unwrap_or_default().agreed;
@@ -233,6 +235,7 @@ impl Tables {
             table::APPROVALS if key.len() == 1 => self.approvals = record(&read()?)?,
             table::APPROVALS => self.read_requests(key, &read()?)?,
             table::MAKING => history::read_making(key, entry)?,
+            table::ERASED => erasure::read(key, entry)?,
             table::AUTHORS => authors::read(key, entry)?,
             table::RESERVED => reservations::read(key, entry)?,
             table::GUARD => read_guard(key, &read()?)?,

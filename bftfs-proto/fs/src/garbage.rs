@@ -9,7 +9,7 @@ use bftfs_state::Tree;
 use crate::admin::capacity::reports;
 use crate::attributes::Ino;
 use crate::errno::Errno;
-use crate::history::{keys, past, snapshots};
+use crate::history::{erasure, keys, past, snapshots};
 use crate::layout::{self, Garbage, table};
 use crate::operation::{Outcome, RELEASES_MAX, Response};
 use crate::sessions::limbo;
@@ -51,19 +51,21 @@ pub(crate) fn unswept_session(tree: &Tree) -> Option<SessionId> {
 
 /// Whether anything waits to be removed by later operations.
 pub(crate) fn has_garbage(tree: &Tree) -> bool {
-    tree.prefix(&[table::GARBAGE]).next().is_some() || limbo::is_overdue(tree)
+    tree.prefix(&[table::GARBAGE]).next().is_some()
+        || limbo::is_overdue(tree)
+        || erasure::is_erasing(tree)
 }
 
 /// Maximum number of files that [`removed_files`] returns.
 pub const REMOVED_FILES_MAX: usize = 256;
 
 /// What the tree still has of removed files: some that mounts may have open, and whether later
-/// operations have others to free.
+/// operations have others to free or to erase.
 pub fn removed_files(tree: &Tree) -> (Vec<Ino>, bool) {
     let kept = tree.prefix(&[table::ORPHAN]).filter_map(|(key, _)| layout::split_two(key));
     let limbo = tree.prefix(&[table::LIMBO]).map(|(_, it)| layout::decode::<limbo::Limbo>(it).ino);
     let files = kept.map(|(_, ino)| Ino(ino)).chain(limbo).take(REMOVED_FILES_MAX);
-    (files.collect(), tree.prefix(&[table::GARBAGE]).next().is_some())
+    (files.collect(), has_garbage(tree))
 }
 
 /// The sessions that have locks, waits or a custody. One that was closed may still have locks.
@@ -172,6 +174,9 @@ impl Writer<'_> {
                     self.end_history();
                 }
             }
+        }
+        if self.client.as_replica().is_some() {
+            self.continue_erasures();
         }
     }
 

@@ -5,7 +5,8 @@
 //! - `snapshots` takes, finds and removes snapshots, and `schedules` takes them regularly.
 //!   `gathering` has mounts send their changes first.
 //! - `retention` refuses changes below retained directories. `terms` has their options, `making`
-//!   the grace of new files, `holds` holds and erasure, and `questions` what others can ask.
+//!   the grace of new files, `holds` holds, and `questions` what others can ask.
+//! - `erasure` takes retained files out of all snapshots, and `names` finds their former names.
 //! - `seal` lets the owner of such a file make it final.
 //! - `authors` records who has added each byte there, and `reservations` keeps room for them.
 //! - `room` keeps snapshots within the quota, the memory and the disks.
@@ -16,11 +17,13 @@
 
 pub(crate) mod age;
 pub(crate) mod authors;
+pub(crate) mod erasure;
 mod expired;
 pub(crate) mod gathering;
 mod holds;
 pub(crate) mod keys;
 pub(crate) mod making;
+pub(crate) mod names;
 pub(crate) mod past;
 mod questions;
 pub(crate) mod reservations;
@@ -45,6 +48,8 @@ use crate::state::{Reader, Writer};
 pub use self::age::{FOR_EVER, MARGIN_SECS};
 pub use self::authors::AUTHOR_RUNS_PAGE;
 pub use self::holds::{HOLDS_MAX, PATH_BYTES_MAX, PATH_NAMES_MAX, holds_taken};
+pub use self::names::RemovedSearch;
+pub use self::questions::ERASED_AT;
 pub use self::reservations::{BALANCE_MAX, RESERVATIONS_MAX, reservations};
 pub use self::retention::RETAINED_MAX;
 pub use self::schedules::{
@@ -58,8 +63,8 @@ pub use self::snapshots::{
 pub use self::terms::{GRACE_SECS_MAX, HOLE_BYTES_MAX};
 pub use crate::files::xattr::RETENTION_XATTR;
 pub use crate::operation::{
-    AuthorRun, Balance, History, HistoryChange, HistoryQuestion, LegalHold, Reservation,
-    RetainedDirectory, Retention, RetentionTerms, Schedule, Searched, SnapshotInfo,
+    AuthorRun, Balance, History, HistoryChange, HistoryQuestion, LegalHold, NameVersion,
+    Reservation, RetainedDirectory, Retention, RetentionTerms, Schedule, Searched, SnapshotInfo,
     SubtreeAdmission,
 };
 
@@ -157,6 +162,9 @@ impl Writer<'_> {
             HistoryChange::Erase { ref path, ino } => self.erase(path, ino),
             HistoryChange::Close { ref path } => self.close_path(path, request),
             HistoryChange::Admit(ref admission) => self.admit(admission, request),
+            HistoryChange::EraseAll { ref path, asked, is_forced } => {
+                self.erase_all(path, asked, is_forced)
+            }
         }
     }
 

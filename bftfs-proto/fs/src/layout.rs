@@ -50,7 +50,7 @@
 //!               40 session ino      empty: the session has some in the record of that file
 //!               41 last             Custody: one that a session had when it expired
 //! ```
-//! `history/keys.rs` has the tables from 28 to 32, and from 35 to 38.
+//! `history/keys.rs` has the tables from 28 to 32, from 35 to 38, and 42.
 //!
 //! A fork is the contents of a file. Its number is that of the file at first. A big file that is
 //! truncated gets a new fork, so that the old blocks can be removed later. Bytes without a block,
@@ -155,6 +155,7 @@ pub mod table {
         EXPIRED_LOCKS = 39, versioned: false;
         EXPIRED_SESSION = 40, versioned: false;
         EXPIRED_CUSTODY = 41, versioned: false;
+        ERASED = 42, versioned: true;
     }
 }
 

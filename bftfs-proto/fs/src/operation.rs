@@ -28,7 +28,7 @@ pub use arguments::{
 pub use authors::AuthorRun;
 pub use clients::{ClosedClient, IdRange, RANGES_MAX, Readmission, RegisteredClient, Rule};
 pub use history::{
-    History, HistoryChange, HistoryQuestion, LegalHold, RetainedDirectory, Retention,
+    History, HistoryChange, HistoryQuestion, LegalHold, NameVersion, RetainedDirectory, Retention,
     RetentionTerms, Schedule, Searched, SnapshotInfo, SubtreeAdmission,
 };
 pub use reply::{AdminLogEntry, AdminRequest, Capacity, DirectoryEntry, Outcome, Response};

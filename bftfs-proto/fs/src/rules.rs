@@ -485,6 +485,8 @@ impl Admitted {
             | Response::Paths(_)
             | Response::Succession { .. }
             | Response::Expired(_)
+            | Response::Names { .. }
+            | Response::Erasure { .. }
             | Response::Replayed { .. }
             | Response::LaneReplayed { .. } => {}
         }

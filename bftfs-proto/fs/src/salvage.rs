@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::attributes::{FileType, Ino};
 use crate::files::acl::AclKind;
 use crate::history::keys::Past;
+pub use crate::history::names::Span;
 use crate::layout::{self, Dentry, Inode, table};
 use crate::level::{Feature, Levels};
 
@@ -21,42 +22,6 @@ pub const ATTRIBUTES: [&[u8]; 2] = [&[table::XATTR], &[table::PAST, table::XATTR
 pub const INODES: [&[u8]; 2] = [&[table::INODE], &[table::PAST, table::INODE]];
 /// The same for names.
 pub const NAMES: [&[u8]; 2] = [&[table::DENTRY], &[table::PAST, table::DENTRY]];
-
-/// The numbers of the snapshots that read a record.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Span {
-    first: u64,
-    last: u64,
-}
-
-impl Span {
-    /// The number that stands for the live files.
-    pub const LIVE: u64 = u64::MAX;
-    /// That of the root's name.
-    pub const ALL: Self = Self { first: 0, last: Self::LIVE };
-
-    /// That of the record with this key.
-    #[must_use]
-    pub fn of(tree: &Tree, key: &[u8]) -> Self {
-        let (key, last) = Past::decode(key).map_or((key, Self::LIVE), |it| (it.key, it.number));
-        let bound = |number| Past { key, number, is_present: false }.encode();
-        let earlier = tree.range(&bound(0), &bound(last)).last().and_then(|it| Past::decode(it.0));
-        Self { first: earlier.map_or(0, |past| past.number + 1), last }
-    }
-
-    /// Whether it has this number.
-    #[must_use]
-    pub fn contains(self, number: u64) -> bool {
-        (self.first..=self.last).contains(&number)
-    }
-
-    /// The numbers that both have, if there are any.
-    #[must_use]
-    pub fn within(self, other: Self) -> Option<Self> {
-        let (first, last) = (self.first.max(other.first), self.last.min(other.last));
-        (first <= last).then_some(Self { first, last })
-    }
-}
 
 /// The number and the rest of the key of a live or past record in this table.
 fn split(key: &[u8], table: u8) -> Option<(Ino, &[u8])> {

@@ -6,6 +6,9 @@
 use reqwest::Method;
 use serde::Deserialize;
 
+pub(super) const FOREIGN: &str =
+    "the server reports success, but not as S3 does: check `endpoint` and any proxy before it";
+
 /// The name of a variant is that of the root element.
 #[derive(Deserialize)]
 enum Listing {
@@ -20,8 +23,6 @@ enum Listing {
 
 /// Checks the body of an answer to anything but a read of an object. No error quotes it.
 pub(super) fn check(method: &Method, body: &[u8]) -> Result<(), &'static str> {
-    const FOREIGN: &str = "the server reports success, but not as S3 does: check `endpoint` and \
-                           any proxy before it";
     if method != Method::GET {
         return if body.trim_ascii().is_empty() { Ok(()) } else { Err(FOREIGN) };
     }

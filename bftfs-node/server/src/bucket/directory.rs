@@ -85,6 +85,19 @@ impl Directory {
         Ok(NamePage { objects: names.map(|name| (name, (0, 0, 0))).collect(), next: None })
     }
 
+    /// Those that have files, or cannot be read.
+    pub(super) async fn list_folders(&self) -> Result<NamePage, BucketError> {
+        let used = |root: &Path| {
+            let mut names = names_in(root)?;
+            names.retain(|name| {
+                root.join(name).read_dir().map_or(true, |mut it| it.next().is_some())
+            });
+            Ok(names)
+        };
+        let names = self.on_disk("", used).await?.into_iter();
+        Ok(NamePage { objects: names.map(|name| (name, (0, 0, 0))).collect(), next: None })
+    }
+
     /// What must exist for an object to count as absent: its subdirectory, if that ever did.
     fn parent_of<'a>(&self, name: &'a str) -> &'a str {
         if self.expected.lock().contains(tag_of(name)) { tag_of(name) } else { "" }

@@ -55,7 +55,12 @@ impl Http {
         Ok(Self { client, silence })
     }
 
-    async fn exchange(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+    /// `check` judges the body of a success, unless that is a part of an object.
+    pub(super) async fn exchange(
+        &self,
+        request: HttpRequest,
+        check: fn(&Method, &[u8]) -> Result<(), &'static str>,
+    ) -> Result<HttpResponse, HttpError> {
         let (asked, method) = (range_bytes(&request), request.method().clone());
         // An upload is answered only after its last byte.
         let is_upload = method == Method::PUT;
@@ -77,7 +82,7 @@ impl Http {
                     let why = format!("the answer ({}) is too long", head.status);
                     return Err(HttpError::new_boxed(HttpErrorKind::Decode, why.into()));
                 }
-                answers::check(&method, &bytes)
+                check(&method, &bytes)
                     .map_err(|why| HttpError::new_boxed(HttpErrorKind::Decode, why.into()))?;
                 bytes
             }
@@ -138,7 +143,7 @@ impl HttpService for Http {
     where
         'http: 'call,
     {
-        Box::pin(self.exchange(request))
+        Box::pin(self.exchange(request, answers::check))
     }
 }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use object_store::aws::{AmazonS3, AmazonS3Builder, Checksum};
 use object_store::client::{HttpError, HttpErrorKind};
-use object_store::list::{PaginatedListOptions, PaginatedListStore as _};
+use object_store::list::{PaginatedListOptions, PaginatedListResult, PaginatedListStore as _};
 use object_store::path::Path as Key;
 use object_store::{
     GetOptions, ObjectMeta, ObjectStore as _, ObjectStoreExt as _, RetryConfig, RetryError,
@@ -18,7 +18,8 @@ use reqwest::StatusCode;
 use super::credentials::Clients;
 use super::http::{Http, MESSAGE_BYTES_MAX};
 use super::settings::Server;
-use super::{BucketError, NamePage, TIMEOUT};
+use super::versions::Versions;
+use super::{BucketError, NamePage, TIMEOUT, VersionPage};
 
 /// One is enough for a connection that the server has closed meanwhile. The store tries again.
 const RETRIES_MAX: usize = 1;
@@ -43,6 +44,7 @@ fn builder(server: &Server) -> anyhow::Result<AmazonS3Builder> {
 pub(super) struct S3 {
     clients: Clients,
     prefix: String,
+    versions: Versions,
 }
 
 impl S3 {
@@ -54,7 +56,7 @@ impl S3 {
         };
         // The store reads each object back and verifies it.
         let builder = builder(server)?.with_retry(retry).with_unsigned_payload(true);
-        Ok(Self { clients: Clients::new(builder, server)?, prefix: server.prefix.clone() })
+        Self::new(builder, server)
     }
 
     /// Only a refused request is repeated, so that the caller knows of every one without an answer.
@@ -62,7 +64,16 @@ impl S3 {
         let retry = RetryConfig { max_retries: 0, ..RetryConfig::default() };
         // No upload is read back, so its signature covers the contents.
         let builder = builder(server)?.with_retry(retry);
-        Ok(Self { clients: Clients::new(builder, server)?, prefix: server.prefix.clone() })
+        Self::new(builder, server)
+    }
+
+    fn new(builder: AmazonS3Builder, server: &Server) -> anyhow::Result<Self> {
+        let versions = Versions::new(Http::new(server, TIMEOUT)?, server)?;
+        Ok(Self {
+            clients: Clients::new(builder, server)?,
+            prefix: server.prefix.clone(),
+            versions,
+        })
     }
 
     fn key(&self, name: &str) -> Key {
@@ -94,20 +105,51 @@ impl S3 {
         Ok(bytes)
     }
 
-    pub(super) async fn list_page(
+    /// How the keys in a folder begin, and how many of them one answer has room for.
+    fn listed(&self, folder: &str) -> (String, usize) {
+        let prefix = format!("{}/", self.key(folder)).trim_start_matches('/').to_owned();
+        let keys_max = MESSAGE_BYTES_MAX / (LISTED_BYTES_MAX + prefix.len());
+        (prefix, keys_max)
+    }
+
+    async fn list(
         &self,
         folder: &str,
         page_token: Option<String>,
-    ) -> Result<NamePage, BucketError> {
-        let prefix = &format!("{}/", self.key(folder));
-        let max_keys = Some(MESSAGE_BYTES_MAX / (LISTED_BYTES_MAX + prefix.len()));
-        let delimiter = Some("/".into());
+    ) -> Result<PaginatedListResult, BucketError> {
+        let (prefix, keys_max) = &self.listed(folder);
+        let (delimiter, max_keys) = (Some("/".into()), Some(*keys_max));
         let options =
             &PaginatedListOptions { delimiter, max_keys, page_token, ..Default::default() };
         let list = |bucket: AmazonS3| async move {
             bucket.list_paginated(Some(prefix), options.clone()).await.map_err(fault)
         };
-        let page = self.clients.call(list).await.map_err(fault_of_listing)?;
+        self.clients.call(list).await.map_err(fault_of_listing)
+    }
+
+    pub(super) async fn list_folders(&self, from: Option<String>) -> Result<NamePage, BucketError> {
+        let page = self.list("", from).await?;
+        let names = page.result.common_prefixes.iter().filter_map(Key::filename);
+        let objects = names.map(|name| (name.to_owned(), (0, 0, 0))).collect();
+        Ok(NamePage { objects, next: page.page_token.filter(|token| !token.is_empty()) })
+    }
+
+    pub(super) async fn list_versions(
+        &self,
+        from: Option<(String, String)>,
+    ) -> Result<VersionPage, BucketError> {
+        let (prefix, keys_max) = self.listed("");
+        self.clients
+            .call(|client| self.versions.page(client, (&prefix, keys_max), from.as_ref()))
+            .await
+    }
+
+    pub(super) async fn list_page(
+        &self,
+        folder: &str,
+        from: Option<String>,
+    ) -> Result<NamePage, BucketError> {
+        let (page, (prefix, _)) = (self.list(folder, from).await?, &self.listed(folder));
         let stamped = |ObjectMeta { location, size, last_modified: time, .. }| {
             let name = location.as_ref().strip_prefix(prefix)?.to_owned();
             Some((name, (size, time.timestamp(), time.timestamp_subsec_nanos().into())))

@@ -367,3 +367,29 @@ fn a_page_in_place_of_the_server_stores_and_deletes_nothing() {
     assert_fails(bucket.put("tag/1", Bytes::new()), Broken, "not as S3 does");
     assert_fails(bucket.delete("tag/1"), Broken, "not as S3 does");
 }
+
+#[test]
+fn noncurrent_versions_are_listed_and_only_s3_itself_can_say_that_there_are_none() {
+    let page = succeeding_with(
+        "<?xml version='1.0'?>\n<ListVersionsResult xmlns='urn:s3'><Name>cold</Name><Prefix/>\
+         <NextKeyMarker>t/2</NextKeyMarker><NextVersionIdMarker>v</NextVersionIdMarker>\
+         <IsTruncated>true</IsTruncated>\
+         <Version><Key>t/1</Key><IsLatest>true</IsLatest><Owner><ID>1</ID></Owner></Version>\
+         <DeleteMarker><Key>t/2</Key><IsLatest>true</IsLatest></DeleteMarker>\
+         <Version><Key>t/2</Key><IsLatest>false</IsLatest></Version></ListVersionsResult>",
+    );
+    let VersionPage { names, next } = page.list_versions(None).unwrap();
+    assert_eq!((names, next), (vec!["t/2".into()], Some(("t/2".into(), "v".into()))));
+    let refusing =
+        |status| served(move |mut stream| write!(stream, "HTTP/1.1 {status} No\r\n\r\n"));
+    let plain = succeeding_with("<ListBucketResult><Name>cold</Name></ListBucketResult>");
+    for bucket in [refusing(501), plain, succeeding_with("<ListVersionsResult/>")] {
+        let page = bucket.list_versions(None).unwrap();
+        assert!(page.names.is_empty() && page.next.is_none());
+    }
+    assert_fails(refusing(403).list_versions(None), Refused, "s3:ListBucketVersions");
+    let endless = "<ListVersionsResult><IsTruncated>true</IsTruncated></ListVersionsResult>";
+    for body in ["", "<html><body>Back soon</body></html>", endless] {
+        assert_fails(succeeding_with(body).list_versions(None), Broken, "not as S3 does");
+    }
+}

@@ -116,7 +116,7 @@ pub(crate) struct StatusReport {
 pub struct Purging {
     /// Some inodes without a name, which mounts may have open.
     pub removed_files: Vec<u64>,
-    /// Later operations will free more of removed files and snapshots.
+    /// Later operations will free more of removed files and snapshots, or go on erasing.
     pub has_garbage: bool,
     /// The number of the stored checkpoint.
     pub stored_seq: u64,
@@ -124,6 +124,9 @@ pub struct Purging {
     pub store: bftfs_store::PurgeReport,
     /// No segment is left from before the last purge.
     pub is_journal_purged: bool,
+    /// The snapshots that keep removed files, or how far the search for them has come. Each
+    /// command continues it, and a purge begins it anew.
+    pub snapshots: Result<Vec<String>, u64>,
     /// The data directory.
     pub data: String,
 }

@@ -1,6 +1,6 @@
 //! The progress of a purge, and what it leaves.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -32,8 +32,14 @@ pub enum Leftover {
     Undeleted,
     /// Old segments of the journal.
     Journal,
-    /// Data that a restore has moved aside.
+    /// Former data directories inside the present one.
     FormerData,
+    /// Objects below other cold names.
+    FormerNames,
+    /// Deleted objects that the bucket keeps.
+    Versions,
+    /// Snapshots that have removed files.
+    Snapshots,
 }
 
 /// The progress of the last purge of a store.
@@ -53,4 +59,12 @@ pub struct PurgeReport {
     pub awaits: Option<Leftover>,
     /// Numbers of the packs and objects that it leaves.
     pub left: BTreeMap<Leftover, u64>,
+    /// The cold names with objects in the bucket, with this store's own.
+    pub cold_names: BTreeSet<String>,
+    /// Number of noncurrent versions below each cold name.
+    pub versions: BTreeMap<String, u64>,
+    /// Number of the pages that were listed for those two.
+    pub pages: u64,
+    /// Why they could not be listed to the end.
+    pub listing_error: Option<String>,
 }

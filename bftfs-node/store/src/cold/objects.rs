@@ -21,7 +21,7 @@ use super::health::{BucketCall, BucketHealth};
 use super::loose::LooseObjects;
 use super::reads::{ColdReads, IfCold, Located, READER, WindowKey};
 use super::report::{ColdEncryption, UnknownReport};
-use crate::bucket::{BucketError, NamePage, OpenBucket, UNAVAILABLE, to_io};
+use crate::bucket::{BucketCalls, BucketError, NamePage, OpenBucket, UNAVAILABLE, to_io};
 use crate::disk::{Blob, Disk, Seal, tag_name};
 use crate::encryption::MasterKey;
 use crate::error::DataError;
@@ -268,6 +268,11 @@ impl ColdStore {
             self.loose.remove(name);
         }
         Ok(())
+    }
+
+    /// For what lies beside the objects of this store.
+    pub(crate) fn calls(&self) -> &dyn BucketCalls {
+        &*self.bucket.objects
     }
 
     pub(crate) fn list_page(&self, from: Option<String>) -> io::Result<NamePage> {

@@ -48,9 +48,6 @@ pub struct UnknownReport {
     pub removed: u64,
     /// Why it did not come to its end.
     pub error: Option<String>,
-    /// That was a refusal during a purge.
-    #[serde(default)]
-    pub is_refused: bool,
     /// The number of the last request to remove them.
     pub requested: u64,
     /// The number of the last such request that has ended.
@@ -58,4 +55,7 @@ pub struct UnknownReport {
     /// The number of the last purge before it began.
     #[serde(default)]
     pub purge: u64,
+    /// Number of the pages that were listed since the replica started.
+    #[serde(default)]
+    pub pages: u64,
 }

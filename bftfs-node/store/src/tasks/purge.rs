@@ -12,7 +12,7 @@ use super::rewrite::has_room_to_empty;
 use crate::blocks::append::Shared;
 use crate::blocks::listing;
 use crate::blocks::purge::{Leftover, PurgeReport};
-use crate::bucket::tolerate;
+use crate::bucket::{BucketCalls, BucketError, NamePage, VersionPage, tolerate};
 use crate::cold::health::BucketCall;
 use crate::cold::objects::ColdStore;
 use crate::disk::DiskFile;
@@ -22,6 +22,8 @@ use crate::layout::pack;
 use crate::runtime::{MILLI, NextStep};
 
 const PAUSE: NextStep = NextStep::After(200 * MILLI);
+/// Bounds the memory for what a server lists.
+const COLD_NAMES_MAX: usize = 1024;
 
 #[derive(Debug, Default)]
 enum Stage {
@@ -33,6 +35,15 @@ enum Stage {
     Emptying(Vec<(u32, u64)>),
     /// The files and objects that may be copies of dropped packs.
     Deleting(BTreeSet<u32>, BTreeSet<ObjectName>),
+    /// Only now has the bucket all versions of what was deleted.
+    Listing(Page),
+}
+
+/// What is listed next.
+#[derive(Debug)]
+enum Page {
+    Folders(Option<String>),
+    Versions(Option<(String, String)>),
 }
 
 #[derive(Debug, Default)]
@@ -120,10 +131,49 @@ impl Purger {
                 }
                 shared.disk.sync_names()?;
                 report.left.extend((kept > 0).then_some((Leftover::KeepDead, kept as u64)));
+                self.stage = Stage::Listing(Page::Folders(None));
+            }
+            Stage::Listing(page) => {
+                let listed = shared.cold.as_deref().map(|cold| list(cold.calls(), page, report));
+                match listed.transpose() {
+                    Ok(Some(true)) => return Ok(NextStep::Now),
+                    Ok(_) => {}
+                    Err(why) => report.listing_error = Some(why.to_string()),
+                }
                 (report.finished, self.stage) = (report.requested, Stage::Idle);
             }
         }
         Ok(NextStep::Now)
+    }
+}
+
+/// Notes the cold names or versions on a page, and turns it. Returns whether there is another.
+fn list(
+    bucket: &dyn BucketCalls,
+    page: &mut Page,
+    report: &mut PurgeReport,
+) -> Result<bool, BucketError> {
+    let is_cold_name = |it: &&str| it.len() == 32 && it.bytes().all(|it| it.is_ascii_hexdigit());
+    if report.cold_names.len() + report.versions.len() > COLD_NAMES_MAX {
+        return Err(BucketError::unavailable("the bucket has too many cold names"));
+    }
+    report.pages += 1;
+    match page {
+        Page::Folders(from) => {
+            let NamePage { objects, next } = bucket.list_folders(from.take())?;
+            let names = objects.iter().map(|it| it.0.as_str()).filter(is_cold_name);
+            report.cold_names.extend(names.map(String::from));
+            *page = if next.is_some() { Page::Folders(next) } else { Page::Versions(None) };
+            Ok(true)
+        }
+        Page::Versions(from) => {
+            let VersionPage { names, next } = bucket.list_versions(from.take())?;
+            for name in names.iter().filter_map(|it| it.split('/').next()).filter(is_cold_name) {
+                *report.versions.entry(name.into()).or_default() += 1;
+            }
+            *from = next;
+            Ok(from.is_some())
+        }
     }
 }
 

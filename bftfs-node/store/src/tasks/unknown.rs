@@ -65,18 +65,18 @@ impl UnknownSearch {
         match listing.advance(shared) {
             Ok(false) => (listing.failures, listing.backoff) = Default::default(),
             Err(error) if listing.is_awaited && is_refusal(&error) => {
-                self.finish(shared, now, Some(error.to_string()), true);
+                self.finish(shared, now, Some(error.to_string()));
             }
             Err(error) if is_unavailable(&error) && listing.failures < FAILURES_MAX => {
                 listing.failures += 1;
                 self.due = now.after(listing.backoff.next_nanos());
             }
-            ended => self.finish(shared, now, ended.err().map(|error| error.to_string()), false),
+            ended => self.finish(shared, now, ended.err().map(|error| error.to_string())),
         }
         self.listing.removes && self.listing.found > before
     }
 
-    fn finish(&mut self, shared: &Shared, now: Mono, error: Option<String>, is_refused: bool) {
+    fn finish(&mut self, shared: &Shared, now: Mono, error: Option<String>) {
         let Listing { removes, found, .. } = std::mem::take(&mut self.listing);
         let report = &mut *shared.cold().unknown.lock();
         let removed = if removes { found } else { 0 };
@@ -87,7 +87,7 @@ impl UnknownSearch {
             warn!("{objects} objects in the bucket are unknown: see `bftfs-node scrub --help`");
         }
         let (finished, purge) = (self.request, self.purge);
-        *report = UnknownReport { objects, removed, error, is_refused, finished, purge, ..*report };
+        *report = UnknownReport { objects, removed, error, finished, purge, ..*report };
         self.due = now.after(PAUSE_NANOS);
     }
 }
@@ -99,7 +99,9 @@ impl Listing {
             Some(page) if !page.objects.is_empty() || page.next.is_none() => page,
             used => {
                 let from = used.as_ref().and_then(|page| page.next.clone());
-                used.insert(shared.cold().list_page(from)?)
+                let page = shared.cold().list_page(from)?;
+                shared.cold().unknown.lock().pages += 1;
+                used.insert(page)
             }
         };
         let mut has_deleted = false;

@@ -1,6 +1,7 @@
 //! Scenes that meet rules of level 6 at level 5, and again after the rise.
 
-use bftfs_fs::Errno::{EACCES, EINVAL, ENOSPC, EOPNOTSUPP, ESTALE};
+use bftfs_fs::Errno::{EACCES, EINVAL, EIO, EISDIR, ENOENT, ENOSPC, EOPNOTSUPP, EPERM, ESTALE};
+use bftfs_fs::history::{HistoryChange, HistoryQuestion};
 use bftfs_fs::{Allocation, Ino, Lane, LockClass, LockKind, Operation, ROOT, Response, Time};
 use bftfs_proto::config::PIPELINE_BATCHES;
 use bftfs_proto::message::Answer;
@@ -8,10 +9,12 @@ use bftfs_proto::types::SessionId;
 use bytes::Bytes;
 
 use super::administration::{revoke, set_client};
+use super::history::{at, snapshot};
 use super::script::{
-    Actor, SECOND, Script, copy, create, lock_all, mkdir, mkdir_delegated, read, resize, scatter,
-    write,
+    Actor, SECOND, Script, bytes, copy, create, link, lock_all, mkdir, mkdir_delegated, read,
+    resize, scatter, unlink, write,
 };
+use super::terms::{attribute, hold, with_options};
 
 pub(super) fn rise(s: &mut Script) {
     for replica in s.open_replicas() {
@@ -150,4 +153,46 @@ pub(super) fn open_rights(s: &mut Script) {
         }
         s.refuse(who.user(7), EACCES, [resize(ino, 0)]);
     });
+}
+
+/// A tree with a removed, a large, a linked, a held and a later file.
+pub(super) fn erasure(s: &mut Script) {
+    let (admin, who) = (s.open(1), s.open(2));
+    let top = with_options(s, admin, "cases", false, 3600);
+    let case = s.file(who, mkdir(top, "17"));
+    let [removed, large, linked, held] =
+        ["removed", "large", "linked", "held"].map(|name| s.file(who, create(case, name, 0o666)));
+    s.succeed(who, [removed, linked, held].map(|ino| write(ino, 0, 9)));
+    s.succeed(who, [resize(large, 600 << 15), scatter(large, 600, 1 << 15)]);
+    let number = snapshot(s, admin, "before");
+    s.succeed(who, [unlink(case, "removed", false), link(linked, top, "twin")]);
+    s.succeed(admin, [hold("cases/17/held")]);
+    let asked = ctime(s, who, linked);
+    let later = s.file(who, create(case, "later", 0o666));
+    let erase = |path| {
+        [Operation::ChangeHistory(HistoryChange::EraseAll {
+            path: bytes(path),
+            asked,
+            is_forced: false,
+        })]
+    };
+    let (after, known, files) = ((case, 0), bytes("held"), vec![removed, large, linked, later]);
+    let questions = [
+        HistoryQuestion::Names { after, last: case, until: None, with_live: true, known },
+        HistoryQuestion::Erasure { files },
+    ]
+    .map(Operation::AskHistory);
+    s.refuse(admin, EOPNOTSUPP, erase("cases/17").into_iter().chain(questions.clone()));
+    rise(s);
+    s.refuse(admin, EISDIR, erase("cases"));
+    s.refuse(admin, ENOENT, erase("cases/18"));
+    s.refuse(admin, EPERM, erase("cases/17/held"));
+    s.succeed(admin, erase("cases/17").into_iter().chain(questions.clone()));
+    s.refuse(who, EIO, at(number, [removed, large].map(|ino| read(ino, 0, 9))));
+    s.succeed(who, [read(later, 0, 9)]);
+    s.succeed(who, at(number, [read(linked, 0, 9), read(held, 0, 9), attribute(large)]));
+    for replica in s.open_replicas() {
+        s.succeed(replica, [Operation::ReportHistory { is_disk_short: false }]);
+    }
+    s.succeed(admin, questions.into_iter().chain([Operation::AdminLog { after: 0 }]));
 }

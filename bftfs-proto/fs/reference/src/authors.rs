@@ -3,7 +3,7 @@
 
 use bftfs_fs::{Allocation, Effect, FileType, Ino, Operation, Time};
 
-use super::{Occasion, Reference};
+use super::{File, Occasion, Reference};
 
 /// The first offset, whether the file was made with those bytes, the client, the user and the time.
 type Stamp = (u64, bool, u32, u32, Time);
@@ -32,6 +32,13 @@ fn first_written(operation: &Operation) -> Option<(Ino, u64)> {
         Some((*ino, *offset))
     } else {
         None
+    }
+}
+
+impl File {
+    /// When it was made, or last made anew within its grace.
+    pub(crate) fn made(&self) -> Time {
+        self.authors.stamps.first().filter(|it| it.1).map_or(self.stat.btime, |it| it.4)
     }
 }
 

@@ -105,7 +105,7 @@ impl Reference {
     }
 
     /// The directory, the last name and the file of a path.
-    fn follow(&self, path: &Bytes) -> Result<(u64, Bytes, u64), Errno> {
+    pub(crate) fn follow(&self, path: &Bytes) -> Result<(u64, Bytes, u64), Errno> {
         let mut place = (0, Bytes::new(), ROOT.0);
         for name in path.split(|byte| *byte == b'/').map(Bytes::copy_from_slice) {
             let found = self.find(&Credentials::default(), Ino(place.2), &name);

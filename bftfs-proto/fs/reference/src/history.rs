@@ -2,7 +2,7 @@
 //!
 //! Snapshots take no room here, there are no schedules, and one administrator suffices.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bftfs_fs::history::HistoryChange;
@@ -12,17 +12,18 @@ use bytes::Bytes;
 use super::{File, Occasion, Reference, may, when};
 
 #[derive(Clone, Debug)]
-struct Snapshot {
+pub(crate) struct Snapshot {
     name: String,
     /// The age at which it was taken.
     since: u64,
     keep_secs: u64,
-    files: Arc<BTreeMap<u64, File>>,
+    pub(crate) files: Arc<BTreeMap<u64, File>>,
 }
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct History {
-    snapshots: BTreeMap<u64, Snapshot>,
+    pub(crate) snapshots: BTreeMap<u64, Snapshot>,
+    pub(crate) erased: BTreeSet<u64>,
     /// The periods of retained directories.
     pub(crate) periods: BTreeMap<u64, u64>,
     /// The age at the last report, and the time of that, in seconds.
@@ -65,7 +66,9 @@ impl Reference {
 
     pub(crate) fn read_at(&self, at: Occasion<'_>, operation: &Operation) -> Outcome {
         let (number, read) = operation.split_at().ok_or(Errno::EROFS)?;
-        self.snapshot(number).ok_or(Errno::ESTALE)?.perform(at, &read)
+        let mut copy = self.snapshot(number).ok_or(Errno::ESTALE)?;
+        let outcome = copy.perform(at, &read);
+        self.without_erased(&copy, &read, outcome)
     }
 
     pub(crate) fn snapshots_of(
@@ -112,6 +115,9 @@ impl Reference {
             HistoryChange::Close { path } => self.close_path(path)?,
             HistoryChange::Erase { path, ino } => self.erase(at, path, *ino)?,
             HistoryChange::Admit(admission) => self.make_subtree(at, admission)?,
+            HistoryChange::EraseAll { path, asked, is_forced } => {
+                self.erase_all(at, path, (*asked, *is_forced))?;
+            }
             HistoryChange::Reserve { name, client, balance } => {
                 self.reserve(name, client.map(|id| id.0), *balance)?;
             }

@@ -8,6 +8,7 @@
 //! order that the replicas agreed on.
 
 mod authors;
+mod erasure;
 mod grace;
 mod history;
 mod limbo;

@@ -298,7 +298,10 @@ impl<'a> Subject<'a> {
             C::Remove { numbers } => Self::Snapshots(numbers),
             C::Schedule { name, .. } | C::Unschedule { name } => Self::Schedule(name),
             C::Retain { name, .. } | C::RetainWith { name, .. } => Self::Directory(name),
-            C::Hold { path } | C::Release { path } | C::Erase { path, .. } => Self::Path(path),
+            C::Hold { path }
+            | C::Release { path }
+            | C::Erase { path, .. }
+            | C::EraseAll { path, .. } => Self::Path(path),
             C::Reserve { name, client, .. } => Self::Reservation(name, *client),
             C::Restored { .. } | C::Readmit => Self::Restore,
             C::Close { path } => Self::Closing(path),

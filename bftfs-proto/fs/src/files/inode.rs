@@ -93,11 +93,15 @@ impl Reader<'_> {
         }
         self.access(ino, mask)?;
         self.check_open(ino, &inode, mask)?;
+        self.check_not_erased(ino, &inode)?;
         Ok(Response::Attributes(self.attributes(ino, &inode)))
     }
 
     pub(crate) fn readlink(&self, ino: Ino) -> Outcome {
-        self.inode(ino)?;
+        let inode = self.inode(ino)?;
+        if inode.kind == FileType::Symlink {
+            self.check_not_erased(ino, &inode)?;
+        }
         let target = self.value(&layout::target_key(ino))?.ok_or(Errno::EINVAL)?;
         Ok(Response::Target(Bytes::copy_from_slice(&target)))
     }
@@ -225,6 +229,7 @@ impl Writer<'_> {
         self.tree.note_changed(objects::rights(ino).0);
         self.tree.note_changed(objects::file(ino).0);
         self.unset_inode(ino, |fs| fs.free_records(ino, inode));
+        self.drop_if_erased(ino);
     }
 
     fn free_records(&mut self, ino: Ino, inode: &Inode) {

@@ -20,6 +20,7 @@ impl Reader<'_> {
         let inode = self.inode(ino)?;
         check_regular(&inode)?;
         self.check_read_open(ino, &inode)?;
+        self.check_not_erased(ino, &inode)?;
         let wanted = u64::from(length.min(READ_BYTES_MAX));
         let length = usize::try_from(wanted.min(inode.size.saturating_sub(offset)));
         self.read_fork(inode.fork, offset, length.expect("at most what is wanted"))

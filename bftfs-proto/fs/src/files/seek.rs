@@ -16,6 +16,7 @@ impl Reader<'_> {
         check_regular(&inode)?;
         // Files open for reading and files open for writing can both be searched.
         self.check_read_open(ino, &inode).or_else(|_| self.check_write_open(ino, &inode))?;
+        self.check_not_erased(ino, &inode)?;
         if offset >= inode.size {
             return Err(Errno::ENXIO);
         }

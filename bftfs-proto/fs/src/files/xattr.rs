@@ -35,9 +35,9 @@ enum Namespace {
     Acl(AclKind),
 }
 
-const USER: &[u8] = b"user.";
+pub(crate) const USER: &[u8] = b"user.";
 pub(crate) const TRUSTED: &[u8] = b"trusted.";
-const SECURITY: &[u8] = b"security.";
+pub(crate) const SECURITY: &[u8] = b"security.";
 
 impl Namespace {
     fn of(name: &[u8]) -> Result<Self, Errno> {
@@ -87,6 +87,9 @@ impl Reader<'_> {
             Namespace::Acl(_) if inode.kind == FileType::Symlink => return Err(Errno::EOPNOTSUPP),
             Namespace::Trusted | Namespace::Security | Namespace::Acl(_) => {}
         }
+        if AclKind::of(name).is_none() && self.erased(ino).is_some() {
+            return Err(Errno::ENODATA);
+        }
         let value = self.value(&layout::xattr_key(ino, name))?.ok_or(Errno::ENODATA)?;
         Ok(Response::Data(Bytes::copy_from_slice(&value).into()))
     }
@@ -94,11 +97,12 @@ impl Reader<'_> {
     /// Lists the names of all attributes that the caller may see, each followed by a NUL.
     pub(crate) fn listxattr(&self, ino: Ino) -> Outcome {
         self.inode(ino)?;
-        let mut names = Vec::new();
+        let (mut names, is_erased) = (Vec::new(), self.erased(ino).is_some());
         let [from, below] = [ino, Ino(ino.0 + 1)].map(layout::xattrs_key);
         for (key, _) in self.scan(&from, &below).filter(|(_, value)| value.is_some()) {
             let (_, name) = layout::split_named(key).expect("an attribute's key has a name");
-            if self.who.is_root() || !name.starts_with(TRUSTED) {
+            let is_visible = self.who.is_root() || !name.starts_with(TRUSTED);
+            if is_visible && (!is_erased || AclKind::of(name).is_some()) {
                 names.extend_from_slice(name);
                 names.push(0);
             }

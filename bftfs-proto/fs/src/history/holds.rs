@@ -34,7 +34,7 @@ const PATH_END_BYTES: usize = 400;
 
 /// Where a path leads.
 pub(super) struct Place<'a> {
-    top: Ino,
+    pub(super) top: Ino,
     parent: Ino,
     name: &'a [u8],
     pub(super) dentry: Dentry,
@@ -46,7 +46,7 @@ pub fn holds_taken(tree: &Tree) -> usize {
     tree.prefix(keys::HOLDS).count()
 }
 
-fn shortened(path: &Bytes) -> Bytes {
+pub(super) fn shortened(path: &Bytes) -> Bytes {
     if path.len() <= 2 * PATH_END_BYTES {
         return path.clone();
     }
@@ -81,8 +81,7 @@ impl Reader<'_> {
     /// The same, also for releases and closings after this turn had begun.
     pub(super) fn was_held_since(&self, ino: Ino, top: Ino, turn: u64) -> bool {
         let tree = self.tree;
-        let has_holds = tree.uncounted(|| tree.prefix(&keys::holds(top)).next().is_some());
-        if !has_holds && Terms::of(tree, top).turn <= turn {
+        if !self.has_holds(top) && Terms::of(tree, top).turn <= turn {
             return false;
         }
         let was_held = |ino| {
@@ -98,6 +97,20 @@ impl Reader<'_> {
         self.is_held(parent, top)
             && (self.upwards(parent).nth(ABOVE_MAX + 1).is_some()
                 || !self.holds_over(parent, top).is_subset(&self.holds_over(ino, top)))
+    }
+
+    /// As [`Self::is_held`], but false beyond [`ABOVE_MAX`], or links could prevent an erasure.
+    pub(super) fn is_surely_held(&self, ino: Ino, top: Ino) -> bool {
+        self.has_holds(top) && !self.holds_over(ino, top).is_empty()
+    }
+
+    /// Whether a directory is held. The path that has led to it bounds this search.
+    pub(super) fn lies_in_hold(&self, directory: Ino, top: Ino) -> bool {
+        self.upwards(directory).any(|above| self.has_hold(above, top))
+    }
+
+    fn has_holds(&self, top: Ino) -> bool {
+        self.tree.uncounted(|| self.tree.prefix(&keys::holds(top)).next().is_some())
     }
 
     fn has_hold(&self, ino: Ino, top: Ino) -> bool {
@@ -211,8 +224,8 @@ impl Writer<'_> {
             _ if inode.is_directory() && inode.size > 0 => return Err(Errno::ENOTEMPTY),
             _ => permit(self.reader().holds_over(ino, top).is_empty())?,
         }
-        // That may have missed a hold, but no name below one may go. The path bounds this search.
-        permit(!self.reader().upwards(parent).any(|above| self.reader().has_hold(above, top)))?;
+        // That may have missed a hold, but no name below one may go.
+        permit(!self.reader().lies_in_hold(parent, top))?;
         if let Some(answer) = self.ask_about(path, |path| HistoryChange::Erase { path, ino })? {
             return Ok(answer);
         }

@@ -22,6 +22,11 @@
 //! reserved   38                       the bytes, inodes and memory that all reservations have left
 //!            38 top                   Reservation of all clients without their own
 //!            38 top client            Reservation
+//! erased     42 0 ino                 Tombstone: snapshots no longer have its contents
+//!            42 1 ino                 empty: its past contents are still to be dropped
+//!            42 2 !depth              Walk: a directory that an erasure goes through
+//!            42 3 ino                 the ctime that an erasure gave a file with further names
+//!            42 4                     how much the erasures that are under way have done
 //! ```
 //! Names have no NUL, so past records sort like their keys.
 
@@ -30,7 +35,7 @@ use alloc::vec::Vec;
 use bftfs_proto::types::{ClientId, SessionId};
 
 use crate::attributes::Ino;
-use crate::layout::{one, table, two};
+use crate::layout::{number_of, one, table, two};
 
 pub(crate) const HEAD: &[u8] = &[table::HISTORY];
 pub(crate) const SNAPSHOTS: &[u8] = &[table::HISTORY, 0];
@@ -41,6 +46,11 @@ pub(crate) const HOLDS: &[u8] = &[table::HISTORY, 4];
 pub(crate) const RESERVED: &[u8] = &[table::RESERVED];
 pub(crate) const SHORT_DISKS: &[u8] = &[table::SHORT_DISKS];
 pub(crate) const GATHERING: &[u8] = &[table::SHORT_DISKS, 0];
+pub(crate) const TOMBSTONES: &[u8] = &[table::ERASED, 0];
+pub(crate) const DROPS: &[u8] = &[table::ERASED, 1];
+pub(crate) const WALKS: &[u8] = &[table::ERASED, 2];
+pub(crate) const UNLINKED: &[u8] = &[table::ERASED, 3];
+pub(crate) const ERASED_COUNT: &[u8] = &[table::ERASED, 4];
 
 pub(crate) fn snapshot(number: u64) -> Vec<u8> {
     [SNAPSHOTS, &(!number).to_be_bytes()].concat()
@@ -103,6 +113,31 @@ pub(crate) fn run(ino: Ino, number: u64) -> [u8; 17] {
 pub(crate) fn reservation(top: Ino, client: Option<ClientId>) -> Vec<u8> {
     let client = client.into_iter().flat_map(|id| id.0.to_be_bytes());
     one(table::RESERVED, top.0).into_iter().chain(client).collect()
+}
+
+pub(crate) fn tombstone(ino: Ino) -> Vec<u8> {
+    [TOMBSTONES, &ino.0.to_be_bytes()].concat()
+}
+
+pub(crate) fn drop(ino: Ino) -> Vec<u8> {
+    [DROPS, &ino.0.to_be_bytes()].concat()
+}
+
+pub(crate) fn unlinked(ino: Ino) -> Vec<u8> {
+    [UNLINKED, &ino.0.to_be_bytes()].concat()
+}
+
+/// The file in one of those three keys.
+pub(crate) fn file_of(key: &[u8]) -> Option<Ino> {
+    number_of(key.get(1..)?).map(Ino)
+}
+
+pub(crate) fn walk(depth: u64) -> Vec<u8> {
+    [WALKS, &(!depth).to_be_bytes()].concat()
+}
+
+pub(crate) fn depth_of(key: &[u8]) -> Option<u64> {
+    number_of(key.get(1..)?).map(|inverted| !inverted)
 }
 
 /// The key of a past record.

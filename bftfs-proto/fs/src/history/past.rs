@@ -7,6 +7,7 @@
 //!    level 5, the absence of a run of authors is not kept either (`authors.rs`).
 //! 4. An absence that is followed by an absence is dropped, so a temporary file leaves none.
 //! 5. A record of a removed snapshot goes to the one before, if that reads it.
+//! 6. An erasure drops the contents of a file, which no snapshot may read afterwards.
 //!
 //! Keeping a record never fails and reads no contents: the value moves to its new key.
 
@@ -15,6 +16,7 @@ use alloc::vec::Vec;
 use bftfs_state::{Tree, TreeEntry};
 use bytes::Bytes;
 use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 use super::keys::{self, Past};
 use super::{Head, snapshots};
@@ -45,6 +47,17 @@ pub(super) fn entry<'a>(tree: &'a Tree, key: &[u8], number: u64) -> Option<TreeE
         Some((past, entry)) => past.is_present.then_some(entry),
         None => tree.entry(key),
     }
+}
+
+/// The past values of a record, each with the number of the last snapshot that reads it.
+pub(super) fn versions<'a, T: DeserializeOwned>(
+    tree: &'a Tree,
+    key: &[u8],
+) -> impl Iterator<Item = (u64, T)> + use<'a, T> {
+    tree.prefix(&[&[table::PAST], key, &[0]].concat()).filter_map(|(key, entry)| {
+        let past = Past::decode(key).expect("it is a past record");
+        past.is_present.then(|| (past.number, layout::decode(entry)))
+    })
 }
 
 /// Whether the inode to which a key belongs was made after this snapshot.
@@ -212,6 +225,21 @@ impl Writer<'_> {
         self.newest.filter(|&newest| !self.tree.uncounted(|| is_new(self.tree, key, newest)))
     }
 
+    /// Rule 6, for the keys with this prefix. Returns false if this operation has to leave some.
+    pub(super) fn drop_past(&mut self, prefix: &[u8]) -> bool {
+        let prefix = [&[table::PAST], prefix].concat();
+        while let Some((key, entry)) = self.tree.prefix(&prefix).next() {
+            let (key, len) = (key.to_vec(), entry.len());
+            if !self.may_remove() {
+                return false;
+            }
+            self.removals -= 1;
+            self.tree.remove(&key);
+            unlist(self.tree, Past::decode(&key).expect("it is a past record"), len);
+        }
+        true
+    }
+
     /// Takes the records from a removed snapshot, within the limit of this operation.
     pub(crate) fn sweep_snapshot(&mut self, number: u64) {
         let heir = snapshots::newest_up_to(self.tree, number);
@@ -222,6 +250,9 @@ impl Writer<'_> {
             let key = keys::of_kept(kept);
             self.removals -= 1;
             hand_down(self.tree, &key, number, heir);
+            if let Some(ino) = layout::number_of(&key).filter(|_| key[0] == table::INODE) {
+                self.forget_erased(Ino(ino));
+            }
         }
     }
 }

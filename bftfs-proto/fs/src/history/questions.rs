@@ -15,6 +15,8 @@ use crate::level::{Feature, has};
 use crate::operation::{Outcome, Response};
 use crate::state::Reader;
 
+/// In a snapshot, the [`super::RETENTION_XATTR`] of an erased file has this and a date.
+pub const ERASED_AT: &str = "erased at=";
 /// The end of the year 9999. RFC 3339 has no later date.
 const DATE_SECS_MAX: i64 = 253_402_300_799;
 
@@ -57,6 +59,10 @@ impl Reader<'_> {
             }
             HistoryQuestion::Paths { ref directories } => self.paths_of(directories),
             HistoryQuestion::Succession { after } => Ok(self.succession(after)),
+            HistoryQuestion::Names { after, last, until, with_live, ref known } => {
+                Ok(self.names((after, last), until, with_live, known))
+            }
+            HistoryQuestion::Erasure { ref files } => self.erasure(files),
             HistoryQuestion::Awaited => Ok(Response::Found(gathering::awaited(tree))),
         }
     }
@@ -68,6 +74,9 @@ impl Reader<'_> {
             return Err(Errno::EOPNOTSUPP);
         }
         self.note_unversioned();
+        if let Some(time) = self.erased(ino) {
+            return Ok(Response::Data(format!("{ERASED_AT}{}", date(time)).into_bytes().into()));
+        }
         let retained = self.retained(ino).filter(|_| self.at.is_none() && inode.nlink > 0);
         let Retained { top, since, is_frozen } = retained.ok_or(Errno::ENODATA)?;
         let RetainedDirectory { period_secs, .. } =

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{Balance, RegisteredClient};
-use crate::attributes::{Ino, Time};
+use crate::attributes::{FileType, Ino, Time};
 
 /// A change of snapshots, schedules or retained directories. Each needs the approvals, except as
 /// [`Self::Take`] says. A wrong name or period gives EINVAL, and a limit ERANGE.
@@ -79,8 +79,9 @@ pub enum HistoryChange {
         /// See [`HistoryQuestion::Find`].
         path: Bytes,
     },
-    /// Removes a name before its period has passed. EPERM if the file is held, ENOTEMPTY if it is a
-    /// directory with entries, and EISDIR if it is the retained directory itself.
+    /// Removes a name before its period has passed, and changes no snapshot. EPERM if the file is
+    /// held, ENOTEMPTY if it is a directory with entries, and EISDIR if it is the retained
+    /// directory itself. The log also has this for [`Self::EraseAll`], with 0 for a removed file.
     Erase {
         /// See [`HistoryQuestion::Find`].
         path: Bytes,
@@ -122,6 +123,19 @@ pub enum HistoryChange {
     /// Gives all clients that wait [for that](crate::Readmission::WithAll) since a restore their
     /// rules back. ENOENT if there is none.
     Readmit,
+    /// Begins to remove the names at and below a path, except held ones. Each file that has or had
+    /// such a name, and then has none, loses its contents in all snapshots. EPERM if the path
+    /// itself is held, and EISDIR if it is the retained directory.
+    EraseAll {
+        /// See [`HistoryQuestion::Find`]. Only snapshots need have its last name, or ENOENT.
+        path: Bytes,
+        /// An agreed time that has passed, or EINVAL. A file stays if its [`NameVersion::made`] is
+        /// later.
+        asked: Time,
+        /// Otherwise a file also stays if it has changed at all since then, and a former name does
+        /// not count if its file had others. So no client can remove those others in time.
+        is_forced: bool,
+    },
 }
 
 /// A new client, and its new subtree.
@@ -193,6 +207,51 @@ pub enum HistoryQuestion {
         /// The last client of the previous answer.
         after: Option<ClientId>,
     },
+    /// Returns [`crate::Response::Names`], by directories and cookies.
+    Names {
+        /// The directory and the cookie after which they begin.
+        after: (Ino, u64),
+        /// The last directory.
+        last: Ino,
+        /// If given, only those that the first directory had got when this snapshot was taken.
+        until: Option<u64>,
+        /// Otherwise only those that were removed.
+        with_live: bool,
+        /// The one name that is shown to a client that may not read all files.
+        known: Bytes,
+    },
+    /// Returns [`crate::Response::Erasure`].
+    Erasure {
+        /// At most [`crate::RELEASES_MAX`], or EINVAL.
+        files: Vec<Ino>,
+    },
+}
+
+/// A name that a directory has, or that it has in a snapshot.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NameVersion {
+    /// The directory, which may be gone.
+    pub directory: Ino,
+    /// Its position there.
+    pub cookie: u64,
+    /// The name, if the client may see it.
+    pub name: Option<Bytes>,
+    /// If it was removed, the number of the last snapshot that has it.
+    pub last_snapshot: Option<u64>,
+    /// Its file.
+    pub ino: Ino,
+    /// The type of that.
+    pub kind: FileType,
+    /// When the file was made.
+    pub born: Time,
+    /// The same, or when it was last rewritten, renamed or linked within its grace.
+    pub made: Time,
+    /// Its ctime.
+    pub changed: Time,
+    /// The number of names that the file has now.
+    pub links: u32,
+    /// Snapshots no longer have its contents.
+    pub is_erased: bool,
 }
 
 /// A name that the search for expired files has met.

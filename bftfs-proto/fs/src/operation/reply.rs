@@ -13,8 +13,8 @@ use crate::attributes::{Attributes, FileType, Ino, Statistics, Time};
 use crate::errno::Errno;
 
 use super::{
-    AuthorRun, EndedRequest, History, Lock, Operation, RegisteredClient, Reservation, Retention,
-    Rule, Searched,
+    AuthorRun, EndedRequest, History, Lock, NameVersion, Operation, RegisteredClient, Reservation,
+    Retention, Rule, Searched,
 };
 
 /// The result of a call.
@@ -251,6 +251,20 @@ pub enum Response {
         /// Sorted by id. If they are [`crate::registry::CLIENTS_PAGE`], more may follow.
         closed: Vec<(ClientId, super::ClosedClient)>,
     },
+    /// A part of a list of names.
+    Names {
+        /// There may be none before the end.
+        names: Vec<NameVersion>,
+        /// The directory and the cookie after which the list goes on, unless this is its end.
+        rest: Option<(Ino, u64)>,
+    },
+    /// How far erasures have come.
+    Erasure {
+        /// While any is under way, about how many names and blocks they have dealt with.
+        progress: Option<u64>,
+        /// Those files of the question that have a name.
+        named: Vec<Ino>,
+    },
 }
 
 impl Response {
@@ -302,6 +316,8 @@ impl Response {
             | Self::AllRequests { .. }
             | Self::Paths(_)
             | Self::Succession { .. }
+            | Self::Names { .. }
+            | Self::Erasure { .. }
             | Self::Expired(_) => false,
         }
     }

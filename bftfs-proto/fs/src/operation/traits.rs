@@ -181,7 +181,7 @@ impl HistoryChange {
             | Self::Release { .. }
             | Self::Erase { .. } => 4,
             Self::Close { .. } => 5,
-            Self::Admit(_) | Self::Readmit => 6,
+            Self::Admit(_) | Self::Readmit | Self::EraseAll { .. } => 6,
         }
     }
 }
@@ -198,7 +198,7 @@ impl HistoryQuestion {
             | Self::Paths { .. }
             | Self::Awaited => 4,
             Self::RequestsUpTo(_) | Self::Expired { .. } => 5,
-            Self::Succession { .. } => 6,
+            Self::Succession { .. } | Self::Names { .. } | Self::Erasure { .. } => 6,
         }
     }
 }

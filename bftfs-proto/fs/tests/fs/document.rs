@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 const DOCUMENT: &str = include_str!("../../../../docs/semantics.md");
-const TESTS: [(&str, &str); 32] = [
+const TESTS: [(&str, &str); 34] = [
     ("acl", include_str!("acl.rs")),
     ("admission", include_str!("history/admission.rs")),
     ("append_only", include_str!("history/append_only.rs")),
@@ -13,6 +13,7 @@ const TESTS: [(&str, &str); 32] = [
     ("classes", include_str!("classes.rs")),
     ("contents", include_str!("contents.rs")),
     ("damage", include_str!("damage.rs")),
+    ("erasure", include_str!("history/erasure.rs")),
     ("grace", include_str!("history/grace.rs")),
     ("guard", include_str!("guard.rs")),
     ("holds", include_str!("history/holds.rs")),
@@ -22,6 +23,7 @@ const TESTS: [(&str, &str); 32] = [
     ("locks", include_str!("locks.rs")),
     ("lost", include_str!("lost.rs")),
     ("makers", include_str!("history/makers.rs")),
+    ("marks", include_str!("history/marks.rs")),
     ("model", include_str!("model.rs")),
     ("model::unnamed", include_str!("model/unnamed.rs")),
     ("names", include_str!("names.rs")),

@@ -15,7 +15,7 @@ use clap::Args;
 use serde_json::{Value, json};
 
 use super::change::{Requested, digest, request, review};
-use super::{admission, capacity, clients, guard, history, keepers, level, replicas, retention};
+use super::{admission, capacity, clients, erase, guard, history, level, replicas, retention};
 use crate::tools::admin::connection::requests::{Ended, Requests, SEE};
 use crate::tools::admin::connection::{NO_ADMINISTRATOR, Session, Unconfirmed};
 use crate::tools::admin::wording::review::{GUARDED, Review, describe, rule, shown};
@@ -23,8 +23,6 @@ use crate::tools::admin::wording::slips::Slip;
 
 /// The length of a request's number, which is a digest in hexadecimal.
 const NUMBER_DIGITS: usize = 2 * size_of::<Digest>();
-/// How far the list searches for the hard links of a file that is to be erased.
-const SEARCHED_NAMES_MAX: u64 = 256;
 
 #[derive(Args)]
 #[group(multiple = false)]
@@ -42,9 +40,8 @@ pub(super) struct Withdraw {
 
 /// What an approver should know of a change.
 fn warnings(session: &Session, all: &Requests, review: &Review, change: &Operation) -> Vec<String> {
-    if let Operation::ChangeHistory(HistoryChange::Erase { path, ino }) = change {
-        let links = keepers::links(session, path, *ino, SEARCHED_NAMES_MAX);
-        return links.into_iter().chain(keepers::snapshots(session, path, *ino)).collect();
+    if let Operation::ChangeHistory(HistoryChange::EraseAll { path, asked, .. }) = change {
+        return erase::warnings(session, path, *asked);
     }
     Slip::of_change(review, change, all).into_iter().map(|it| it.what).collect()
 }
@@ -253,8 +250,15 @@ fn agree(
         retention::hold(session, path.clone())
     } else if let Operation::ChangeHistory(HistoryChange::Close { path }) = change {
         retention::close(session, path.clone())
-    } else if let Operation::ChangeHistory(HistoryChange::Erase { path, ino }) = change {
-        retention::erase(session, path, Some(*ino))
+    } else if let Operation::ChangeHistory(HistoryChange::EraseAll { path, asked, is_forced }) =
+        change
+    {
+        erase::approve(session, path.clone(), (*asked, *is_forced), as_json)
+    } else if let Operation::ChangeHistory(HistoryChange::Erase { .. }) = change {
+        bail!(
+            "this request of an earlier release would leave the contents in snapshots: ask anew \
+             with `bftfs-node admin erase`"
+        )
     } else if let Operation::ChangeHistory(change) = change {
         if let HistoryChange::Take { .. } = change {
             history::gather(session)?;

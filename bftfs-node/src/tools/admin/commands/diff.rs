@@ -38,6 +38,8 @@ type Change = (char, &'static str);
 const ADDED: Change = ('+', "added");
 const REMOVED: Change = ('-', "removed");
 const CHANGED: Change = ('M', "changed");
+/// Its attributes are the same, and its contents cannot be compared.
+const ERASED: Change = ('E', "erased");
 
 pub(super) fn diff(session: &Session, diff: &Diff, as_json: bool) -> anyhow::Result<()> {
     let history = session.history()?;
@@ -63,10 +65,16 @@ pub(super) fn diff(session: &Session, diff: &Diff, as_json: bool) -> anyhow::Res
         list.bar.inc(1);
         match (old, new) {
             (Some(old), Some(new)) => {
-                let is_same = old.file == new.file
-                    && (!compares_contents
-                        || has_same_contents(both, &new.file)
-                            .with_context(|| format!("cannot compare {}", shown(&new.path)))?);
+                let is_same = if old.file == new.file && compares_contents {
+                    has_same_contents(both, &new.file)
+                } else {
+                    Ok(old.file == new.file)
+                };
+                if is_same.is_err() && both[1].erased(new.file.ino).is_some() {
+                    return Ok(list.add(ERASED, &new.path)?);
+                }
+                let is_same =
+                    is_same.with_context(|| format!("cannot compare {}", shown(&new.path)))?;
                 if is_same { Ok(()) } else { Ok(list.add(CHANGED, &new.path)?) }
             }
             (Some(old), None) => Ok(list.add(REMOVED, &old.path)?),
@@ -110,7 +118,12 @@ impl List {
             }
             write!(io::stdout(), "{before}{}", json!({ "change": change, "path": path }))
         } else {
-            self.bar.suspend(|| writeln!(io::stdout(), "{sign} {path}"))
+            self.bar.suspend(|| {
+                if sign == ERASED.0 {
+                    eprintln!("{path} was erased, so its contents were not compared");
+                }
+                writeln!(io::stdout(), "{sign} {path}")
+            })
         }
     }
 

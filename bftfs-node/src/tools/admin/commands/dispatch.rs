@@ -12,8 +12,8 @@ use super::capacity::capacity;
 use super::change::Requested;
 use super::history::change_history;
 use super::{
-    approvals, arguments, authors, clients, expired, guard, history, level, readmit, receipt,
-    replicas, reservations, retention,
+    approvals, arguments, authors, clients, erase, expired, guard, history, level, readmit,
+    receipt, replicas, reservations, retention,
 };
 use crate::tools::admin::connection::Session;
 use crate::tools::admin::connection::requests::SEE;
@@ -143,9 +143,9 @@ enum Command {
     Hold(arguments::RetainedPath),
     /// End a hold. This needs the approvals
     Release(arguments::RetainedPath),
-    /// Remove a retained file or empty directory before its period has passed, and name the
-    /// snapshots and links that still have it. This needs the approvals
-    Erase(arguments::RetainedPath),
+    /// Remove a retained file or tree before its period has passed, and its contents from every
+    /// snapshot. Exit code 1 if a file is kept. This needs the approvals
+    Erase(erase::Erase),
     /// End the grace of a retained file, or of all that is below a directory now. They still
     /// expire, and later files get their grace. This needs the approvals
     Close(arguments::RetainedPath),
@@ -190,7 +190,7 @@ pub(crate) fn run(admin: Admin) -> anyhow::Result<ExitCode> {
         }
         Command::Hold(it) => retention::hold(session, it.path),
         Command::Release(it) => change_history(session, &HistoryChange::Release { path: it.path }),
-        Command::Erase(it) => retention::erase(session, &it.path, None),
+        Command::Erase(it) => erase::erase(session, &it, json),
         Command::Close(it) => retention::close(session, it.path),
         Command::Expired(it) => expired::expired(session, &it, json),
     };

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use super::arguments::Command;
 use super::change::request_patiently;
-use super::{diff, keepers};
+use super::diff;
 use crate::tools::admin::connection::Session;
 use crate::tools::admin::connection::clients::name_of;
 use crate::tools::admin::wording::history::{SEE_LIST, describe, refusal};
@@ -92,11 +92,6 @@ pub(super) fn change_history(session: &Session, change: &HistoryChange) -> anyho
         bail!("nothing was changed: {}", refusal(change, errno, &before, places));
     }
     println!("done: {}", describe(change, Some(&before)));
-    if let HistoryChange::Erase { path, ino } = change {
-        eprintln!("the replicas keep its bytes until `bftfs-node purge` has run beside each");
-        let keepers = keepers::snapshots(session, path, *ino).join("\n");
-        println!("{}", if keepers.is_empty() { "no snapshot has it" } else { &keepers });
-    }
     let takes = matches!(change, HistoryChange::Take { .. } | HistoryChange::Schedule { .. });
     if takes && before.is_disk_short {
         eprintln!("warning: {NO_DELEGATIONS}");

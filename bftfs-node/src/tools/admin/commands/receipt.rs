@@ -23,6 +23,7 @@ use serde_json::json;
 
 use crate::tools::admin::connection::Session;
 use crate::tools::admin::connection::past::{Names, Past, absent, refuse_link};
+use crate::tools::erased::Erased;
 use crate::tools::metrics;
 use crate::tools::text::{plain, shown};
 use each::Each;
@@ -154,7 +155,8 @@ fn latest_receipts(
         };
         if let Err(error) = done {
             eprintln!("{}: {error:#}", shown_path(&out));
-            failed += 1;
+            // Later snapshots have what is left of the tree.
+            failed += u64::from(!error.is::<Erased>());
         }
     }
     ensure!(failed == 0, "{failed} of the receipts could not be made");

@@ -1,17 +1,15 @@
-//! `bftfs-node admin retain`, `retained`, `hold`, `close` and `erase`.
+//! `bftfs-node admin retain`, `retained`, `hold` and `close`.
 
 use anyhow::{Context as _, bail, ensure};
 use bftfs_fs::history::{HistoryChange, HistoryQuestion};
-use bftfs_fs::{Attributes, Errno, FileType, Ino, Operation, Response};
+use bftfs_fs::{Attributes, Errno, FileType, Operation, Response};
 use bftfs_node_server::history::quoted_path;
 use bftfs_node_server::period::{HistoryPeriod, date};
 use bytes::Bytes;
 use serde_json::json;
 
 use super::arguments::Retain;
-use super::change::Requested;
 use super::history::{change_history, report};
-use super::keepers;
 use crate::tools::admin::connection::past::refuse_link;
 use crate::tools::admin::connection::{NO_ADMINISTRATOR, Session};
 use crate::tools::admin::wording::history::refused_path;
@@ -85,18 +83,6 @@ pub(super) fn found(session: &Session, path: &Bytes) -> anyhow::Result<Attribute
         Err(errno) => bail!("nothing was changed: {}", refused_path(path, errno)),
         Ok(_) => bail!("the replicas sent an unexpected reply"),
     }
-}
-
-/// Others approve the inode too, since a path can come to stand for another file.
-pub(super) fn erase(session: &Session, path: &Bytes, approved: Option<Ino>) -> anyhow::Result<()> {
-    let ino = approved.map_or_else(|| found(session, path).map(|file| file.ino), Ok)?;
-    let warn = |line: &String| eprintln!("warning: {line}");
-    keepers::links(session, path, ino, u64::MAX).iter().for_each(warn);
-    let done = change_history(session, &HistoryChange::Erase { path: path.clone(), ino });
-    if done.as_ref().is_err_and(anyhow::Error::is::<Requested>) {
-        keepers::snapshots(session, path, ino).iter().for_each(warn);
-    }
-    done
 }
 
 pub(super) fn list_retained(session: &Session, as_json: bool) -> anyhow::Result<()> {

@@ -86,7 +86,12 @@ impl Session {
         records: impl IntoIterator<Item = &'a RegisteredClient>,
     ) -> anyhow::Result<Paths> {
         let subtrees = records.into_iter().filter_map(|it| it.rule.as_ref()?.subtree);
-        let (mut left, mut paths) = (subtrees.collect::<BTreeSet<_>>(), Paths::new());
+        self.paths_of(subtrees.collect())
+    }
+
+    /// The paths of some directories, as far as the replicas find them.
+    pub(crate) fn paths_of(&self, mut left: BTreeSet<Ino>) -> anyhow::Result<Paths> {
+        let mut paths = Paths::new();
         while !left.is_empty() {
             let asked: Vec<_> = left.iter().copied().take(PATHS_MAX).collect();
             let question = HistoryQuestion::Paths { directories: asked.clone() };

@@ -15,6 +15,7 @@ use bytes::Bytes;
 use clap::builder::{OsStringValueParser, TypedValueParser};
 
 use super::Session;
+use crate::tools::erased::Erased;
 use crate::tools::text::shown;
 
 pub(crate) const UNEXPECTED: &str = "the replicas sent an unexpected reply";
@@ -111,6 +112,10 @@ impl<'a> Past<'a> {
             anyhow::Ok(found)
         };
         find().with_context(|| self.cannot_read(&path.absolute()))
+    }
+
+    pub(crate) fn erased(self, ino: Ino) -> Option<Erased> {
+        Erased::of(|read| self.start(read).wait().ok(), ino)
     }
 
     pub(crate) fn cannot_read(self, path: &[u8]) -> String {

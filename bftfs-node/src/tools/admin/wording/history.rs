@@ -8,7 +8,7 @@ use bftfs_fs::history::{
 };
 use bftfs_fs::registry::SUBTREE_NAMES_MAX;
 use bftfs_fs::succession::{RESUMED, is_archive};
-use bftfs_fs::{AdminLogEntry, Errno, Operation, RANGES_MAX};
+use bftfs_fs::{AdminLogEntry, Errno, Ino, Operation, RANGES_MAX};
 use bftfs_node_server::history::quoted_path;
 use bftfs_node_server::period::{HistoryPeriod, date};
 use bftfs_node_server::reservations::{payer, size};
@@ -58,6 +58,13 @@ pub(crate) fn describe(change: &HistoryChange, before: Option<&History>) -> Stri
         }
         HistoryChange::Hold { ref path } => format!("put {} on hold", quoted_path(path)),
         HistoryChange::Release { ref path } => format!("RELEASE the hold of {}", quoted_path(path)),
+        HistoryChange::Erase { ref path, ino: Ino(0) } => format!("ERASE {}", quoted_path(path)),
+        HistoryChange::EraseAll { ref path, asked, is_forced } => format!(
+            "ERASE {} and all below it as of {}, also from every snapshot{}",
+            quoted_path(path),
+            date(asked),
+            if is_forced { "; by FORCE, with files that change or had other paths" } else { "" }
+        ),
         HistoryChange::Erase { ref path, ino } => {
             format!("ERASE {} (inode {ino})", quoted_path(path))
         }
@@ -178,7 +185,7 @@ pub(crate) fn refusal(change: &HistoryChange, errno: Errno, before: &History, mo
             HistoryChange::Hold { path }
             | HistoryChange::Close { path }
             | HistoryChange::Release { path }
-            | HistoryChange::Erase { path, .. },
+            | HistoryChange::EraseAll { path, .. },
             _,
         ) => refused_path(path, errno),
         (HistoryChange::Retain { name, .. } | HistoryChange::RetainWith { name, .. }, _) => {
@@ -227,9 +234,7 @@ pub(crate) fn refused_path(path: &[u8], errno: Errno) -> String {
         ),
         Errno::ENODATA => format!("{path} has no hold of its own: {SEE_RETAINED}"),
         Errno::EPERM => format!("a hold covers {path}: release that first; {SEE_RETAINED}"),
-        Errno::ENOTEMPTY => format!("{path} is not empty: erase its files first"),
         Errno::EISDIR => format!("{path} is a retained directory: give it the period 0, and rmdir"),
-        Errno::ESTALE => format!("{path} is another file by now: look at it, and ask again"),
         Errno::ERANGE => format!("there can be {HOLDS_MAX} holds: hold a directory above several"),
         _ => format!("cannot use {path}: {errno}"),
     }

@@ -22,6 +22,7 @@ use crate::tools::backup::packs::Packs;
 use crate::tools::backup::summary::Summary;
 use crate::tools::backup::unchecked::is_unchecked;
 use crate::tools::checked::open_untrusted;
+use crate::tools::erased::Erased;
 use crate::tools::unwind;
 
 /// Names that are read between two chances to unload the tree.
@@ -140,7 +141,16 @@ impl Files {
     }
 
     fn ask(&self, read: &Operation) -> anyhow::Result<Response> {
-        self.with_tree(|tree| Ok(inspect(tree, self.snapshot.as_ref().map(|it| it.number), read)?))
+        let snapshot = self.snapshot.as_ref().map(|it| it.number);
+        self.with_tree(|tree| {
+            let answer = inspect(tree, snapshot, read);
+            if let (Err(Errno::EIO), Some(ino)) = (&answer, read.clone().inos().next())
+                && let Some(erased) = Erased::of(|it| inspect(tree, snapshot, &it).ok(), *ino)
+            {
+                return Err(erased.into());
+            }
+            Ok(answer?)
+        })
     }
 
     /// Fails after an outage of the bucket. No further file can be read then.

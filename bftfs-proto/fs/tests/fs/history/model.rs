@@ -3,7 +3,7 @@
 use bftfs_fs::history::{RETENTION_XATTR, seal_value};
 use bftfs_fs::{Credentials, Operation, ROOT, Response, inspect};
 use bftfs_fs_reference::{Occasion, Reference, looks};
-use bftfs_proto::types::{ClientId, SessionId};
+use bftfs_proto::types::{ClientId, SessionId, Wall};
 use fastrand::Rng;
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -65,6 +65,14 @@ impl Pair {
             0..3 => take(name, rng.choice([0, 60, HOUR, DAY]).unwrap()),
             3 => remove(&[rng.choice(self.model.snapshots()).unwrap_or(1)]),
             4 => retain(name, rng.choice([0, 60, DAY]).unwrap()),
+            10..12 => {
+                let below = (0..rng.usize(..3)).map(|_| rng.choice(NAMES).unwrap());
+                let path = ["a"].into_iter().chain(below).collect::<Vec<_>>().join("/");
+                [erase_all, erase_by_force][rng.usize(..2)](
+                    &path,
+                    Wall(self.host.time - rng.choice([0, 0, 30]).unwrap()).into(),
+                )
+            }
             5..8 => {
                 self.host.time += rng.u64(..HOUR) * SECOND_NANOS;
                 return self.call(replica(0), &root(), &REPORT);

@@ -2,10 +2,10 @@
 
 use std::ops::Range;
 
-use bftfs_fs::history::{FOR_EVER, HistoryChange, RETENTION_XATTR, history};
+use bftfs_fs::history::{FOR_EVER, HistoryChange, HistoryQuestion, RETENTION_XATTR, history};
 use bftfs_fs::{
     Call, Credentials, Errno, FileSystem, Ino, LEVEL, OPERATION_STEPS_MAX, Operation, Outcome,
-    ROOT, Response, Touch, decode_outcome,
+    ROOT, Response, Time, Touch, decode_outcome,
 };
 use bftfs_proto::Tree;
 use bftfs_proto::types::{ClientId, ReplicaId};
@@ -166,6 +166,24 @@ impl Host {
         panic!("garbage stays");
     }
 
+    /// Has a path erased. Returns the number of reports that the rest takes.
+    pub(super) fn erase(&mut self, path: &str) -> usize {
+        self.order_as(ADMIN, &erase_all(path, self.now()));
+        self.finish_erasures()
+    }
+
+    pub(super) fn is_erasing(&mut self) -> bool {
+        let question = Operation::AskHistory(HistoryQuestion::Erasure { files: Vec::new() });
+        let answer = self.by(ADMIN, question);
+        let Ok(Response::Erasure { progress, .. }) = answer else { panic!("{answer:?}") };
+        progress.is_some()
+    }
+
+    pub(super) fn finish_erasures(&mut self) -> usize {
+        let mut goes_on = || self.is_erasing() && self.by(replica(0), REPORT).is_ok();
+        (0..10_000).position(|_| !goes_on()).expect("erasures end")
+    }
+
     /// Lets time pass, with a report every five minutes and at the end.
     pub(super) fn wait(&mut self, secs: u64) {
         for passed in (0..secs).step_by(300) {
@@ -229,6 +247,14 @@ pub(super) fn close(path: &str) -> Operation {
 
 pub(super) fn erase(path: &str, ino: Ino) -> Operation {
     Operation::ChangeHistory(HistoryChange::Erase { path: name(path), ino })
+}
+
+pub(super) fn erase_all(path: &str, asked: Time) -> Operation {
+    Operation::ChangeHistory(HistoryChange::EraseAll { path: name(path), asked, is_forced: false })
+}
+
+pub(super) fn erase_by_force(path: &str, asked: Time) -> Operation {
+    Operation::ChangeHistory(HistoryChange::EraseAll { path: name(path), asked, is_forced: true })
 }
 
 pub(super) fn open(ino: Ino, mask: u8) -> Operation {

@@ -22,6 +22,7 @@ use crate::tools::admin::connection::TOO_EARLY;
 use crate::tools::admin::connection::past::{Names, Past, directory};
 use crate::tools::admin::connection::walk::{PATH_BYTES_MAX, Tree, Visit, Walk};
 use crate::tools::admin::wording::runs::exact_date;
+use crate::tools::erased::Erased;
 
 /// The lists of scheduled snapshots, and of named ones. No writer chooses a name beside them.
 const CHANGED: &str = ".changed";
@@ -29,6 +30,8 @@ const ALL: &str = ".all";
 /// Has a directory with the name of the signer. No signer is called [`NOBODY`].
 const SIGNER: &str = ".signer";
 const NOBODY: &str = "-";
+/// In a list: all is done but the names with erased files.
+const ERASED: &str = "erased";
 
 /// The receipts of a snapshot, which is one of a schedule if it has an `age`: so many are later.
 pub(super) struct Each<'a> {
@@ -107,7 +110,7 @@ impl Each<'_> {
         // Each later list has a refused name again, so only the latest snapshot fails for it.
         let mut later = receipt.scheduled(self.history).take(age.unwrap_or(0));
         let is_handed_on = age.is_none() || later.any(|it| self.has_list(it));
-        let mut is_done = true;
+        let (mut is_done, mut has_erased) = (true, false);
         let mut failed = 0;
         for name in names {
             let path = Names([&receipt.path.0[..], &[Bytes::copy_from_slice(name)]].concat());
@@ -116,11 +119,17 @@ impl Each<'_> {
             let out = out.join(OsStr::from_bytes(name));
             if let Err(error) = receipt.make_missing(past, &path, &out, as_json) {
                 eprintln!("{}: {error:#}", shown_path(&out));
+                if error.is::<Erased>() {
+                    has_erased = true;
+                    failed += u64::from(age.is_none());
+                    continue;
+                }
                 is_done &= is_handed_on && error.is::<Refused>();
                 failed += u64::from(!(age > Some(0) && error.is::<Refused>()));
             }
         }
         if is_done {
+            let done = if has_erased { list.join(ERASED) } else { done };
             fs::create_dir_all(done).with_context(|| cannot_write(&list))?;
         }
         ensure!(failed == 0, "{failed} of its names got no receipt");
@@ -128,15 +137,16 @@ impl Each<'_> {
     }
 
     /// The lists whose snapshots have gone before they were done, and their names without receipts.
-    /// The next list of the schedule takes those over.
+    /// The next list of the schedule takes those over, and the names that have erased files.
     fn lapsed(&self) -> io::Result<(Vec<PathBuf>, BTreeSet<Vec<u8>>)> {
         let (out, mut lists, mut owed) = (&self.receipt.out, Vec::new(), BTreeSet::new());
-        for entry in
-            self.age.and_then(|_| fs::read_dir(out.join(CHANGED)).ok()).into_iter().flatten()
-        {
+        let of = |kind| self.age.and_then(|_| fs::read_dir(out.join(kind)).ok());
+        for entry in [CHANGED, ALL].into_iter().filter_map(of).flatten() {
             let (list, snapshot) = entry.map(|it| (it.path(), it.file_name()))?;
             let is_kept = self.history.snapshots.iter().any(|it| snapshot == *it.name);
-            if !is_kept && !list.join("done").exists() && list.join("names").exists() {
+            let is_over =
+                !is_kept && list.starts_with(out.join(CHANGED)) || list.join(ERASED).exists();
+            if is_over && !list.join("done").exists() && list.join("names").exists() {
                 let (text, out) = (fs::read(list.join("names"))?, out.join(snapshot));
                 let lacks = |it: &&[u8]| {
                     let path = [&self.receipt.path.0[..], &[Bytes::copy_from_slice(it)]].concat();
@@ -157,7 +167,7 @@ impl Each<'_> {
         ensure!(session.retention()?.is_some(), TOO_EARLY);
         let has_all = |it: &&SnapshotInfo| {
             let (list, head) = (self.list(ALL, it), [self.head(it), vec![0]].concat());
-            list.join("done").exists()
+            ["done", ERASED].iter().any(|mark| list.join(mark).exists())
                 && fs::read(list.join("names")).is_ok_and(|text| text.starts_with(&head))
         };
         // What is new in a snapshot that got no list would have no receipts once that expires.

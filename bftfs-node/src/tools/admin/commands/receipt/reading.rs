@@ -140,7 +140,10 @@ impl Pipeline<'_> {
         while (self.steps.len() > steps || self.ahead_bytes > AHEAD_BYTES_MAX)
             && let Some((visit, step)) = self.steps.pop_front()
         {
-            self.finish(&visit, step)?;
+            self.finish(&visit, step).map_err(|error| match self.past.erased(visit.file.ino) {
+                Some(erased) => anyhow::Error::new(erased).context(shown(&visit.path)),
+                None => error,
+            })?;
         }
         Ok(())
     }

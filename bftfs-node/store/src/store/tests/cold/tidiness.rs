@@ -43,7 +43,7 @@ fn a_purge_waits_for_a_listing_that_fails_but_not_for_one_that_is_refused() {
         rig.store.blocks().purge();
         rig.work();
         let found = rig.store.cold_report().unknown;
-        assert_eq!((found.purge, found.is_refused), (is_refused.into(), is_refused));
+        assert_eq!((found.purge, found.error.is_some()), (is_refused.into(), is_refused));
     }
 }
 
