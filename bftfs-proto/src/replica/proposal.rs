@@ -67,7 +67,7 @@ impl<S: Service> Replica<S> {
                     if state.is_done(request) {
                         return false;
                     }
-                    // After one invalid signature of a client, its other signatures are not checked.
+                    // After one invalid signature of a client, its others are not checked.
                     let known = !patient && forgers.contains_key(&request.client);
                     let good = body.is_checked()
                         || trusting

@@ -21,7 +21,7 @@ const PERIOD_BYTES: usize = 4 << 10;
 /// The size up to which the copy of a request is short, like an offer.
 const SHORT_BYTES: usize = 1 << 10;
 
-/// What the other replicas are told of a request.
+/// What the other replicas are told of a request, in the order of size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Relayed {
     /// All of them get an offer.
@@ -57,7 +57,7 @@ impl Relay {
 
     /// What may be sent next. The caller [charges](Self::charge) its size.
     pub(super) fn pop(&mut self) -> Option<(Relayed, Digest)> {
-        let is_long = |queue: &VecDeque<_>| matches!(queue[0], (Relayed::Copy(bytes), _) if bytes > SHORT_BYTES);
+        let is_long = |queue: &VecDeque<(Relayed, _)>| queue[0].0 > Relayed::Copy(SHORT_BYTES);
         let (kind, client) = (0..2).filter(|_| self.is_due()).find_map(|kind| {
             let later = self.queues.range((Excluded(self.last[kind]), Unbounded));
             let found = later.chain(&self.queues).find(|(_, it)| usize::from(is_long(it)) == kind);

@@ -21,7 +21,7 @@ const BYTES_MIN: usize = 4 << 10;
 const COMMON_BYTES_MIN: usize = 512 << 10;
 /// The most of either.
 const BYTES_MAX: usize = 1536 << 10;
-/// A wait is long if the copies take more than so many nanoseconds, beside the time to ask for them.
+/// A wait is long if the copies take over so many nanoseconds, beside the time to ask for them.
 const COPIES_NANOS: u64 = 20_000_000;
 /// A request adds this fraction of its size to the credit. A wait leaves this fraction of it.
 const PART: usize = 4;
