@@ -43,13 +43,15 @@ pub(crate) fn missing_options(files: &[Text]) -> Vec<String> {
         "s3-version-at",
         "from-file",
     ];
+    /// Of earlier releases, for the steps of an upgrade.
+    const FORMER: [&str; 1] = ["new-administrators"];
     let (documents, sources): (Vec<_>, Vec<_>) =
         files.iter().partition(|file| file.path.ends_with(".md"));
     let fields = sources.iter().flat_map(|file| file.text.lines());
     let fields = fields.filter_map(|line| line.split_once(':')?.0.rsplit(' ').next());
     let mut known: BTreeSet<String> = fields.map(|field| field.replace('_', "-")).collect();
     let written = sources.iter().flat_map(|file| options(&file.text));
-    known.extend(written.chain(FOREIGN).map(str::to_owned));
+    known.extend(written.chain(FOREIGN).chain(FORMER).map(str::to_owned));
     let missing = documents.iter().flat_map(|file| {
         let missing = options(&file.text).filter(|option| !known.contains(*option));
         missing.map(|option| format!("{}: --{option} does not exist", file.path))
