@@ -353,3 +353,19 @@ fn a_backup_does_not_suspect_a_primary_that_waits_for_offers_of_a_small_request(
     let status = net.hosts[1].replica.status();
     assert!(status.waiting == 1 && status.suspicions.is_empty(), "{}", net.summary());
 }
+
+/// The primary says nothing, and the backups hear nothing of each other for 3 s.
+#[test]
+fn an_outage_between_replicas_adds_nothing_to_the_patience() {
+    let (net, mount) = &mut cluster(LEVEL);
+    net.hosts[0].runs = false;
+    net.lose(Packet::is_between_machines);
+    let (ticket, _) = submit(net, *mount);
+    net.run(3 * SECOND);
+    net.heal();
+    for (at, other) in [(1, 2), (1, 3), (2, 1), (2, 3), (3, 1), (3, 2)] {
+        net.step(at, Input::Connected(ReplicaId(other)));
+    }
+    let waited = millis(net, ticket);
+    assert!(waited < 2500, "{waited}");
+}
