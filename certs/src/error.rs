@@ -14,7 +14,7 @@ use crate::DAYS_MAX;
 #[derive(Debug, thiserror::Error)]
 pub enum CertsError {
     /// There is a cluster already.
-    #[error("{0} exists already: nothing was changed; choose another directory or remove it")]
+    #[error("{0} exists already: nothing was changed; choose another directory, or move it away")]
     Exists(PathBuf),
     /// A file could not be read or written.
     #[error("cannot {doing} {path}: {error}", path = path.display())]

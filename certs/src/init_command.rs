@@ -3,16 +3,18 @@
 use std::path::PathBuf;
 
 use anyhow::Context as _;
+use bftfs_certs::joint::Founding;
 use bftfs_certs::{
-    ClusterPlan, DAYS_MAX, Refounding, former_cluster_path, init_like, init_with_hosts, keeps_ca,
-    metadata_bound,
+    ClusterPlan, DAYS_MAX, former_cluster_path, init_like, init_with_hosts, keeps_ca,
 };
-use bftfs_config::cluster_file::{ClusterFile, Durability};
-use bftfs_config::hosts::{Hosts, Machine, Place};
-use bftfs_config::input::{parse_count, parse_days};
+use bftfs_config::ClusterFile;
+use bftfs_config::hosts::{Hosts, Machine};
+use bftfs_config::input::parse_days;
 use bftfs_proto::level::LEVEL;
 use bftfs_proto::types::ReplicaId;
 use clap::Args;
+
+use crate::joint_commands::Settings;
 
 #[derive(Args)]
 pub(crate) struct Init {
@@ -35,29 +37,15 @@ pub(crate) struct Init {
     /// [default: 4800]
     #[arg(long)]
     port: Option<u16>,
-    /// What a vote must have reached before it is sent
-    #[arg(long, value_enum, default_value_t)]
-    durability: Durability,
     /// Days until the certificates expire
     #[arg(long, default_value_t = DAYS_MAX, value_parser = parse_days)]
     days: u32,
-    /// Maximum size of all files, such as 200M or 1T. Each replica's disk needs twice as much
-    /// and 1G, because replaced data is removed later
-    #[arg(long, default_value = "1T", value_parser = bftfs_config::input::parse_quota)]
-    capacity: u64,
-    /// Maximum number of files
-    #[arg(long, default_value = "16M", value_parser = parse_count)]
-    inodes: u64,
-    /// Maximum size of metadata: names, attributes and other records. They take up to three
-    /// times as much of each replica's disk [default: derived from capacity and inodes, 12G
-    /// with their defaults]
-    #[arg(long, value_parser = bftfs_config::input::parse_quota)]
-    memory: Option<u64>,
+    #[command(flatten)]
+    settings: Settings,
     /// For a restore: your own copy of the former cluster file, which gives the settings, addresses
     /// and clients. Replicas and administrators get new keys. If ca.key is beside that file, the CA
     /// and the users' keys stay
-    #[arg(long, value_name = "OLD")]
-    #[arg(conflicts_with_all = ["name", "clients", "durability", "capacity", "inodes", "memory"])]
+    #[arg(long, value_name = "OLD", conflicts_with_all = ["name", "clients"])]
     like: Option<PathBuf>,
     /// With --like: the names of further administrators
     #[arg(long = "admin", num_args = 1.., value_name = "NAME", requires = "like")]
@@ -81,16 +69,9 @@ impl Init {
             !self.hosts.is_empty() || self.replicas.is_none() && self.port.is_none(),
             "with --like, --replicas and --port also need --host"
         );
-        let mut places = Vec::new();
-        if !self.hosts.is_empty() {
-            let plan = self.plan(u32::try_from(old.count())?, old.replicas[0].address.port());
-            let mut names = self.names(plan.replicas);
-            let place = |(id, address)| Place { address, host: names.remove(&ReplicaId(id)) };
-            places.extend((0..).zip(plan.addresses()?).map(place));
-        }
-        let administrators = self.administrators.clone();
-        let changes = Refounding { administrators, places, days: self.days };
-        let file = init_like(&self.dir, old, &changes)?;
+        let plan = self.plan(u32::try_from(old.count())?, old.replicas[0].address.port());
+        let places = (!self.hosts.is_empty()).then(|| plan.places(&self.names(plan.replicas)));
+        let file = init_like(&self.dir, old, &self.administrators, places.transpose()?, self.days)?;
         let users = if keeps_ca(old) { WITH_THE_CA } else { WITH_A_NEW_CA };
         let saved = former_cluster_path(&self.dir, &old.id);
         let steps = format!("{} proves the former backups\n{STEPS}{users}", saved.display());
@@ -100,18 +81,20 @@ impl Init {
     /// The arguments count where the options are not given.
     fn plan(&self, replicas: u32, port: u16) -> ClusterPlan {
         let hosts: Vec<_> = self.hosts.iter().map(|machine| machine.ip).collect();
+        let Founding { name, durability, capacity_bytes, capacity_inodes, memory_bytes, .. } =
+            self.settings.named(&self.name);
         ClusterPlan {
             dir: self.dir.clone(),
-            name: self.name.clone(),
+            name,
             replicas: self.replicas.unwrap_or(replicas),
             clients: self.clients.clone(),
             hosts: if hosts.is_empty() { vec![[127, 0, 0, 1].into()] } else { hosts },
             port: self.port.unwrap_or(port),
-            durability: self.durability,
+            durability,
             days: self.days,
-            capacity_bytes: self.capacity,
-            capacity_inodes: self.inodes,
-            memory_bytes: self.memory.unwrap_or_else(|| metadata_bound(self.capacity, self.inodes)),
+            capacity_bytes,
+            capacity_inodes,
+            memory_bytes,
         }
     }
 

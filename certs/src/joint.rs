@@ -23,7 +23,8 @@ use crate::files::{self, PRIVATE, PUBLIC, Planned};
 use crate::{CertsError, Key, Period, Subject, check_name, cluster_path, give_key, make_place};
 
 pub use crate::former::is_waiting;
-pub use founding::{Founding, found, found_like, make_member};
+pub use crate::plan::Founding;
+pub use founding::{found, found_like, make_member};
 
 /// Hexadecimal digits of a fingerprint. One founder chooses parts of two files, so it has to
 /// withstand a search for any collision: that takes 2^80 tries.

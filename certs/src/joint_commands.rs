@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
 use bftfs_certs::joint::{self, Founding, fingerprint, is_waiting};
-use bftfs_certs::{DAYS_MAX, cluster_path, former_cluster_path};
+use bftfs_certs::{DAYS_MAX, cluster_path, former_cluster_path, metadata_bound};
 use bftfs_config::cluster_file::{ClusterFile, Durability};
 use bftfs_config::hosts::{Host, Hosts, Place};
 use bftfs_config::identity::Certificate;
@@ -32,6 +32,36 @@ struct Machine {
     /// Days of validity that its certificates state. A joint cluster ignores their dates
     #[arg(long, default_value_t = DAYS_MAX, value_parser = parse_days)]
     days: u32,
+}
+
+/// The options that `--like` takes from the former cluster.
+#[derive(Args)]
+#[group(conflicts_with = "like")]
+pub(crate) struct Settings {
+    /// What a vote must have reached before it is sent
+    #[arg(long, value_enum, default_value_t)]
+    durability: Durability,
+    /// Maximum size of all files, such as 200M or 1T. Each replica's disk needs twice as much and
+    /// 1G, because replaced data is removed later
+    #[arg(long, default_value = "1T", value_parser = bftfs_config::input::parse_quota)]
+    capacity: u64,
+    /// Maximum number of files
+    #[arg(long, default_value = "16M", value_parser = parse_count)]
+    inodes: u64,
+    /// Maximum size of metadata: names, attributes and other records. They take up to three
+    /// times as much of each replica's disk [default: derived from capacity and inodes, 12G
+    /// with their defaults]
+    #[arg(long, value_parser = bftfs_config::input::parse_quota)]
+    memory: Option<u64>,
+}
+
+impl Settings {
+    pub(crate) fn named(&self, name: &str) -> Founding {
+        let Self { durability, capacity, inodes, memory } = *self;
+        let memory_bytes = memory.unwrap_or_else(|| metadata_bound(capacity, inodes));
+        let (name, capacity_bytes, capacity_inodes) = (name.into(), capacity, inodes);
+        Founding { name, durability, capacity_bytes, capacity_inodes, memory_bytes, level: None }
+    }
 }
 
 #[derive(Args)]
@@ -77,25 +107,11 @@ pub(crate) struct Found {
     /// The cluster's name
     #[arg(long, required_unless_present = "like")]
     name: Option<String>,
-    /// What a vote must have reached before it is sent
-    #[arg(long, value_enum, default_value_t)]
-    durability: Durability,
-    /// Maximum size of all files, such as 200M or 1T. Each replica's disk needs twice as much and
-    /// 1G, because replaced data is removed later
-    #[arg(long, default_value = "1T", value_parser = bftfs_config::input::parse_quota)]
-    capacity: u64,
-    /// Maximum number of files
-    #[arg(long, default_value = "16M", value_parser = parse_count)]
-    inodes: u64,
-    /// Maximum size of metadata: names, attributes and other records. They take up to three
-    /// times as much of each replica's disk [default: derived from capacity and inodes, 12G
-    /// with their defaults]
-    #[arg(long, value_parser = bftfs_config::input::parse_quota)]
-    memory: Option<u64>,
+    #[command(flatten)]
+    settings: Settings,
     /// For a restore: your own copy of the former cluster file, which gives the name and the
     /// settings. It must not come from whoever keeps the backups
-    #[arg(long, value_name = "OLD")]
-    #[arg(conflicts_with_all = ["name", "durability", "capacity", "inodes", "memory"])]
+    #[arg(long, value_name = "OLD", conflicts_with = "name")]
     like: Option<PathBuf>,
     /// With --like: the id or the founder of a former replica whose organisation takes no part. Its
     /// place is kept for `bftfs-node admin replica set`. May be repeated for up to f replicas
@@ -136,10 +152,7 @@ impl Found {
             let absent = absent.collect::<anyhow::Result<Vec<_>>>()?;
             return Ok(joint::found_like(dir, old, &self.members, &absent, *days)?);
         }
-        let mut founding = Founding::named(self.name.as_deref().unwrap_or_default());
-        founding.durability = self.durability;
-        (founding.capacity_bytes, founding.capacity_inodes) = (self.capacity, self.inodes);
-        founding.memory_bytes = self.memory.unwrap_or_else(|| founding.metadata_bound());
+        let founding = self.settings.named(self.name.as_deref().unwrap_or_default());
         Ok(joint::found(dir, &founding, &self.members, *days)?)
     }
 }

@@ -15,30 +15,25 @@ mod error;
 mod files;
 mod follow;
 mod former;
+mod init;
 pub mod joint;
-mod like;
 mod plan;
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use bftfs_config::cluster_file::{ClientMember, ClusterFile, ReplicaMember, is_client_name};
-use bftfs_config::hosts::Hosts;
+use bftfs_config::cluster_file::{ClusterFile, ReplicaMember, is_client_name};
 use bftfs_config::identity::{Certificate, dns_names, is_signed_by};
 use bftfs_features as _;
-use bftfs_proto::Digest;
 use bftfs_proto::auth::{PublicKey, Signer};
-use bftfs_proto::level::{LEVEL, cluster_id};
-use bftfs_proto::members::Members;
-use bftfs_proto::types::{ClientId, ReplicaId};
+use bftfs_proto::types::ReplicaId;
 
 pub use authority::{Authority, BACKDATING, Key, Period, Subject};
 pub use error::CertsError;
 pub use follow::follow;
 pub use former::{former_cluster_path, former_cluster_paths};
-pub use like::{Refounding, init_like, keeps_ca};
+pub use init::{init, init_at_level, init_like, init_with_hosts, keeps_ca};
 pub use plan::{ClusterPlan, metadata_bound};
 
 /// Maximum number of days for which a certificate is valid, and the default.
@@ -48,83 +43,6 @@ const FORMER_DEFAULT_DAYS: u32 = 365;
 
 /// The name of the first administrator, a client of every cluster.
 pub const ADMIN: &str = "admin";
-
-/// Creates the directory of a cluster that begins at the newest level. The cluster file is written
-/// last, so a directory that has one is complete.
-///
-/// # Errors
-/// If the plan breaks a rule, if a file exists already, or if the disk fails.
-pub fn init(plan: &ClusterPlan) -> Result<ClusterFile, CertsError> {
-    init_at_level(plan, LEVEL)
-}
-
-/// The same for a cluster that begins at this level, as those of earlier releases did.
-///
-/// # Errors
-/// As [`init`].
-pub fn init_at_level(plan: &ClusterPlan, level: u32) -> Result<ClusterFile, CertsError> {
-    init_with_hosts(plan, level, &Hosts::new())
-}
-
-/// The same for replicas that also have host names.
-///
-/// # Errors
-/// As [`init_at_level`].
-pub fn init_with_hosts(
-    plan: &ClusterPlan,
-    level: u32,
-    hosts: &Hosts,
-) -> Result<ClusterFile, CertsError> {
-    plan.check()?;
-    let id = new_id(level)?;
-    let period = Period::days(plan.days)?;
-    let path = cluster_path(&plan.dir);
-    if path.exists() {
-        return Err(CertsError::Exists(path));
-    }
-    // Nothing is written for a file that breaks a rule. Any valid keys will do to find that out.
-    let draft = assemble(plan, id, |_| Ok(Key::generate()?.public()))?;
-    ClusterFile::parse(&draft.to_toml_with(hosts), &path)?;
-    files::make_dir(&plan.dir)?;
-    let authority = Authority::create(&plan.dir, &plan.name)?;
-    let make_key = |subject: &Subject| authority.make_leaf(&plan.dir, &plan.name, subject, period);
-    publish(&plan.dir, &assemble(plan, id, make_key)?.to_toml_with(hosts))
-}
-
-/// The cluster file of a plan.
-fn assemble(
-    plan: &ClusterPlan,
-    id: Digest,
-    make_key: impl Fn(&Subject) -> Result<PublicKey, CertsError>,
-) -> Result<ClusterFile, CertsError> {
-    let replica = |id: u32| {
-        let key = make_key(&Subject::Replica(ReplicaId(id)))?;
-        Ok(ReplicaMember { address: plan.address(id), key })
-    };
-    let client = |(id, name): (u32, &str)| {
-        let key = make_key(&Subject::Client(name.into()))?;
-        Ok((ClientId(id), ClientMember { name: name.into(), key, admin: name == ADMIN }))
-    };
-    Ok(ClusterFile {
-        path: cluster_path(&plan.dir),
-        name: plan.name.clone(),
-        id,
-        durability: plan.durability,
-        ca: authority::CA_CERTIFICATE.into(),
-        capacity_bytes: plan.capacity_bytes,
-        capacity_inodes: plan.capacity_inodes,
-        memory_bytes: Some(plan.memory_bytes),
-        replicas: (0..plan.replicas).map(replica).collect::<Result<_, CertsError>>()?,
-        joins: false,
-        replaces: BTreeMap::new(),
-        members: Members::default(),
-        clients: (1..).zip(plan.members()).map(client).collect::<Result<_, CertsError>>()?,
-    })
-}
-
-fn new_id(level: u32) -> Result<Digest, CertsError> {
-    Ok(cluster_id(authority::random()?, level))
-}
 
 /// Reads the cluster file of one owner.
 fn load_owned(dir: &Path) -> Result<ClusterFile, CertsError> {
@@ -136,15 +54,13 @@ fn load_owned(dir: &Path) -> Result<ClusterFile, CertsError> {
 fn publish(dir: &Path, text: &str) -> Result<ClusterFile, CertsError> {
     let path = cluster_path(dir);
     let file = ClusterFile::parse(text, &path)?;
-    let authority = files::read(&dir.join(authority::CA_CERTIFICATE))?;
     let is_member = |subject: &Subject| match subject {
         Subject::Replica(id) => (id.0 as usize) < file.replicas.len(),
         Subject::Client(name) => file.clients.values().any(|client| client.name == *name),
     };
     for member in subjects(dir)?.iter().filter(|subject| is_member(subject)) {
-        let own = dir.join(member.dir());
-        files::replace(&own.join(authority::CA_CERTIFICATE), &authority, files::PUBLIC)?;
-        files::replace(&cluster_path(&own), text, files::PUBLIC)?;
+        copy_ca(dir, member)?;
+        files::replace(&cluster_path(&dir.join(member.dir())), text, files::PUBLIC)?;
     }
     files::replace(&path, text, files::PUBLIC)?;
     Ok(file)
@@ -242,11 +158,7 @@ pub fn finish_new_ca(dir: &Path) -> Result<(), CertsError> {
 
 /// Copies the certificate of the CA to the directories of all members.
 fn publish_ca(dir: &Path) -> Result<(), CertsError> {
-    let certificate = files::read(&dir.join(authority::CA_CERTIFICATE))?;
-    subjects(dir)?.iter().try_for_each(|member| {
-        let path = dir.join(member.dir()).join(authority::CA_CERTIFICATE);
-        files::replace(&path, &certificate, files::PUBLIC)
-    })
+    subjects(dir)?.iter().try_for_each(|member| copy_ca(dir, member))
 }
 
 /// Creates a new key and certificate for a client whose key was lost or compromised. The old files

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use anyhow::Result;
-use bftfs_certs::{Refounding, cluster_path, former_cluster_path, init_like};
+use bftfs_certs::{DAYS_MAX, cluster_path, former_cluster_path, init_like};
 use bftfs_config::ClusterFile;
 
 /// Does what `bftfs-certs init --like` does, with these further administrators, and puts the new
@@ -14,8 +14,8 @@ use bftfs_config::ClusterFile;
 /// If that command would fail, or the disk does.
 pub fn found_again(dir: &Path, administrators: &[&str]) -> Result<PathBuf> {
     let (old, new) = (ClusterFile::load(&cluster_path(dir))?, dir.join("founded-again"));
-    let administrators = administrators.iter().map(ToString::to_string).collect();
-    init_like(&new, &old, &Refounding { administrators, ..Refounding::default() })?;
+    let administrators = Vec::from_iter(administrators.iter().map(ToString::to_string));
+    init_like(&new, &old, &administrators, None, DAYS_MAX)?;
     move_over(&new, dir)?;
     Ok(former_cluster_path(dir, &old.id))
 }

@@ -1,6 +1,6 @@
 //! Backups that the programs of a release made in a bucket (`clusters/README.md`).
 
-use bftfs_certs::{Refounding, init_like};
+use bftfs_certs::{DAYS_MAX, init_like};
 use bftfs_config::ClusterFile;
 use serde_json::Value;
 
@@ -62,7 +62,7 @@ fn backups_of_releases_are_listed_verified_extracted_restored_and_pruned() {
         site.assert_extracted(second, "second");
 
         let (ca, former) = (site.dir.path().join("new-ca"), site.dir.path().join("former.toml"));
-        init_like(&ca, &ClusterFile::load(&former).unwrap(), &Refounding::default()).unwrap();
+        init_like(&ca, &ClusterFile::load(&former).unwrap(), &[], None, DAYS_MAX).unwrap();
         let restored = site.json(&format!(
             "restore --from b.toml {REPLICA} \
              --cert new-ca/replica-0/replica.crt --key new-ca/replica-0/replica.key"

@@ -1,69 +1,22 @@
 //! From the keys of each founder to one cluster file.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use bftfs_config::cluster_file::{
-    ClientMember, ClusterFile, Durability, ReplicaMember, absent_key,
-};
+use bftfs_config::cluster_file::{ClientMember, ClusterFile, ReplicaMember, absent_key};
 use bftfs_config::hosts::{Hosts, Place};
-use bftfs_proto::Digest;
 use bftfs_proto::config::REPLICAS_MAX;
 use bftfs_proto::level::{LEVEL, joint_id_at_level};
-use bftfs_proto::members::Members;
 use bftfs_proto::types::{ClientId, Principal, ReplicaId};
 
 use super::member_file::Founder;
 use super::{certificate_file, digest, key_file, own_key, paths};
 use crate::files::{self, PUBLIC, Planned};
+use crate::plan::Founding;
 use crate::{CertsError, Key, Period, Subject, check_name, cluster_path, former};
 
 /// The fewest replicas that tolerate a faulty one.
 const FOUNDERS_MIN: usize = 4;
-
-/// What the founders agree on beside their member files.
-#[derive(Clone, Debug)]
-pub struct Founding {
-    /// The cluster's name.
-    pub name: String,
-    /// What a record must have reached before a replica acts on it.
-    pub durability: Durability,
-    /// Maximum size of all files, in bytes.
-    pub capacity_bytes: u64,
-    /// Maximum number of files.
-    pub capacity_inodes: u64,
-    /// Maximum size of names, attributes and other records, in bytes.
-    pub memory_bytes: u64,
-    /// The level at which it begins. If `None`, that of the cluster file which the directory has
-    /// already, or else the newest.
-    pub level: Option<u32>,
-}
-
-impl Founding {
-    /// A cluster with the defaults of `bftfs-certs found`, but 1 GiB of metadata.
-    #[must_use]
-    pub fn named(name: &str) -> Self {
-        Self {
-            name: name.into(),
-            durability: Durability::Sync,
-            capacity_bytes: 1 << 40,
-            capacity_inodes: 1 << 24,
-            memory_bytes: 1 << 30,
-            level: None,
-        }
-    }
-
-    /// The [bound on metadata](crate::metadata_bound) that suits it.
-    #[must_use]
-    pub fn metadata_bound(&self) -> u64 {
-        crate::metadata_bound(self.capacity_bytes, self.capacity_inodes)
-    }
-
-    fn first_level(&self, dir: &Path) -> u32 {
-        let founded = || ClusterFile::load(&cluster_path(dir)).ok().filter(ClusterFile::is_joint);
-        self.level.or_else(|| Some(founded()?.level())).unwrap_or(LEVEL)
-    }
-}
 
 /// Creates the key of a founder's replica, and its member file, whose path it returns. The key of
 /// the administrator is created too, unless a certificate of it from another machine is given.
@@ -114,10 +67,17 @@ pub fn found(
     members: &[PathBuf],
     days: u32,
 ) -> Result<ClusterFile, CertsError> {
-    let all = read_all(members, 0, None)?;
-    let host = |(id, founder): (u32, &Founder)| Some((ReplicaId(id), founder.host.clone()?));
-    let hosts: Hosts = (0..).zip(&all).filter_map(host).collect();
-    install(dir, &assemble(dir, founding, &all)?.to_toml_with(&hosts), None, days)
+    let (mut file, mut hosts) = (founding.blank(dir)?, Hosts::new());
+    for (id, it) in (0..).zip(read_all(members, 0, None)?) {
+        file.replicas.push(ReplicaMember { address: it.address, key: it.replica });
+        hosts.extend(it.host.map(|host| (ReplicaId(id), host)));
+        let administrator = ClientMember { name: it.name, key: it.administrator, admin: true };
+        file.clients.insert(ClientId(id + 1), administrator);
+    }
+    let founded =
+        || Some(ClusterFile::load(&file.path).ok().filter(ClusterFile::is_joint)?.level());
+    file.id = joint_id_at_level(digest(&file), founding.level.or_else(founded).unwrap_or(LEVEL));
+    install(dir, &file.to_toml_with(&hosts), None, days)
 }
 
 /// As [`found`], for a cluster that takes the place of `old`, with its settings and the ids of its
@@ -233,32 +193,4 @@ fn read_all(
     }
     all.sort_by(|one, other| one.name.cmp(&other.name));
     Ok(all)
-}
-
-fn assemble(dir: &Path, founding: &Founding, all: &[Founder]) -> Result<ClusterFile, CertsError> {
-    let Founding { capacity_bytes, capacity_inodes, memory_bytes, .. } = *founding;
-    let capacity = [capacity_bytes, capacity_inodes, memory_bytes];
-    if capacity.iter().any(|most| *most == 0 || i64::try_from(*most).is_err()) {
-        return Err(CertsError::Capacity);
-    }
-    let level = founding.first_level(dir);
-    let replica = |it: &Founder| ReplicaMember { address: it.address, key: it.replica };
-    let client =
-        |it: &Founder| ClientMember { name: it.name.clone(), key: it.administrator, admin: true };
-    let file = ClusterFile {
-        path: cluster_path(dir),
-        name: founding.name.clone(),
-        id: Digest::ZERO,
-        durability: founding.durability,
-        ca: PathBuf::new(),
-        capacity_bytes,
-        capacity_inodes,
-        memory_bytes: Some(memory_bytes),
-        replicas: all.iter().map(replica).collect(),
-        joins: false,
-        replaces: BTreeMap::new(),
-        members: Members::default(),
-        clients: (1..).map(ClientId).zip(all.iter().map(client)).collect(),
-    };
-    Ok(ClusterFile { id: joint_id_at_level(digest(&file), level), ..file })
 }

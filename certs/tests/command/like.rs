@@ -115,7 +115,7 @@ fn an_owner_keeps_the_ca_and_the_keys_of_users() {
     let text = fs::read_to_string(&old.path).unwrap();
     fs::write(&old.path, FORMS[3](&format!("# The id is {}\n{text}", old.id))).unwrap();
     let init = format!("init --like {} --admin bob second admin", old.path.display());
-    refused(&from, &words(&init), "has a cluster already");
+    refused(&from, &words(&init), "exists already");
     done(&dir, &words(&init));
     let file = cluster(&dir);
     assert!(file.id != old.id && file.hosts() == old.hosts());
