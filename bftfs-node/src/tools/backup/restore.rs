@@ -6,7 +6,7 @@ use std::{fmt, io, iter, thread};
 
 use anyhow::{Context as _, bail, ensure};
 use bftfs_certs::former_cluster_paths;
-use bftfs_config::ClusterFile;
+use bftfs_config::cluster_file::{ClusterFile, REFOUNDER_IDS};
 use bftfs_node_server::certified::Signers;
 use bftfs_node_server::startup::{Member, Paths};
 use bftfs_proto::message::StateRoot;
@@ -129,12 +129,13 @@ fn former(paths: &Paths) -> anyhow::Result<PathBuf> {
     }
 }
 
-/// Rules belong to the ids of clients, and `bftfs-certs init` assigns those by order.
+/// Rules belong to the ids of clients, and `bftfs-certs init` assigns those by order. Only
+/// `--like` gives an administrator an id that no rule has.
 fn check_clients(old: &ClusterFile, new: &ClusterFile) -> anyhow::Result<()> {
     for (id, client) in &old.clients {
         let found = new.clients.iter().find(|(_, other)| other.name == client.name);
         ensure!(
-            found.is_none_or(|(now, _)| now == id),
+            found.is_none_or(|(now, _)| now == id || REFOUNDER_IDS.contains(&now.0)),
             "client {} had the id {id}, and has another one in {}, so it would not get its own \
              rule: give it that id there, on all machines",
             client.name,
