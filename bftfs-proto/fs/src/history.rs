@@ -156,7 +156,7 @@ impl Writer<'_> {
                 self.reserve(name, client, balance, request)
             }
             HistoryChange::Restored { .. } => Err(Errno::EINVAL),
-            HistoryChange::Readmit => self.readmit(),
+            HistoryChange::Readmit { ref clients } => self.readmit(clients),
             HistoryChange::Hold { ref path } => self.begin_hold(path),
             HistoryChange::Release { ref path } => self.end_hold(path),
             HistoryChange::Erase { ref path, ino } => self.erase(path, ino),

@@ -142,7 +142,8 @@ impl Service for FileSystem {
             replicas::check_founders(state, operation, keys.founders)?;
             let before = registry::key_before(state, operation);
             let may_rise = registry::may_end_revoked_keys(state, operation);
-            let readmits = *operation == Operation::ChangeHistory(HistoryChange::Readmit);
+            let readmits =
+                matches!(operation, Operation::ChangeHistory(HistoryChange::Readmit { .. }));
             let waiting = if readmits { succession::waiting(state) } else { Vec::new() };
             let outcome = execute(state, &circumstances, admitted, nudges);
             if outcome == Ok(Response::Done) {

@@ -12,7 +12,7 @@ use super::administration::{revoke, set_client};
 use super::script::{SECOND, Script, mkdir};
 
 pub(super) fn readmissions(s: &mut Script) {
-    let readmit = || [Operation::ChangeHistory(HistoryChange::Readmit)];
+    let readmit = || [Operation::ChangeHistory(HistoryChange::Readmit { clients: Vec::new() })];
     let ask = || Operation::AskHistory(HistoryQuestion::Succession { after: None });
     let admin = s.open(1);
     s.succeed(admin, [set_client(20, Some(120), |_| ()), set_client(2, Some(102), |_| ())]);

@@ -303,7 +303,7 @@ impl<'a> Subject<'a> {
             | C::Erase { path, .. }
             | C::EraseAll { path, .. } => Self::Path(path),
             C::Reserve { name, client, .. } => Self::Reservation(name, *client),
-            C::Restored { .. } | C::Readmit => Self::Restore,
+            C::Restored { .. } | C::Readmit { .. } => Self::Restore,
             C::Close { path } => Self::Closing(path),
             C::Admit(admission) => Self::Client(admission.client),
         }

@@ -16,6 +16,7 @@ use bftfs_state::Tree;
 use serde::{Deserialize, Serialize};
 
 use crate::admin::registry::{self, CLIENTS_PAGE};
+use crate::admin::requests::Tally;
 use crate::admin::{approvals, guard};
 use crate::attributes::Time;
 use crate::errno::Errno;
@@ -31,6 +32,8 @@ use crate::state::{Reader, Writer};
 pub const RESUMED: Digest = Digest::ZERO;
 /// How the [origin](Refoundation::origin) of an archive ends.
 const ARCHIVE_MARK: &[u8; 8] = b"bftfs-AR";
+/// The readmitted clients in one entry of the log, which has less than 1 KiB.
+const LOGGED_CLIENTS_MAX: usize = 128;
 
 /// The [origin](Refoundation::origin) for an archive with this time and root.
 #[must_use]
@@ -207,13 +210,21 @@ impl Reader<'_> {
 
 impl Writer<'_> {
     /// [`HistoryChange::Readmit`].
-    pub(crate) fn readmit(&mut self) -> Outcome {
+    pub(crate) fn readmit(&mut self, named: &[ClientId]) -> Outcome {
+        if !named.is_empty() {
+            return Err(Errno::EINVAL);
+        }
         let waiting = waiting(self.tree);
         if waiting.is_empty() {
             return Err(Errno::ENOENT);
         }
-        if let Some(answer) = self.ask(&Operation::ChangeHistory(HistoryChange::Readmit))? {
-            return Ok(answer);
+        let change = |clients| Operation::ChangeHistory(HistoryChange::Readmit { clients });
+        let others = match self.count_request(&change(Vec::new()))? {
+            Tally::Enough(others) => others,
+            Tally::Waits { asked, needed } => return Ok(Response::Requested { asked, needed }),
+        };
+        for some in waiting.chunks(LOGGED_CLIENTS_MAX) {
+            self.log_change(&change(some.iter().map(|(id, _)| *id).collect()), others.clone());
         }
         for (id, client) in waiting {
             registry::put(self.tree, id, &client, self.now, None);

@@ -122,7 +122,10 @@ pub enum HistoryChange {
     Admit(Box<SubtreeAdmission>),
     /// Gives all clients that wait [for that](crate::Readmission::WithAll) since a restore their
     /// rules back. ENOENT if there is none.
-    Readmit,
+    Readmit {
+        /// Empty in a request, or it gives EINVAL. The log has them, in several entries if need be.
+        clients: Vec<ClientId>,
+    },
     /// Begins to remove the names at and below a path, except held ones. Each file that has or had
     /// such a name, and then has none, loses its contents in all snapshots. EPERM if the path
     /// itself is held, and EISDIR if it is the retained directory.

@@ -181,7 +181,7 @@ impl HistoryChange {
             | Self::Release { .. }
             | Self::Erase { .. } => 4,
             Self::Close { .. } => 5,
-            Self::Admit(_) | Self::Readmit | Self::EraseAll { .. } => 6,
+            Self::Admit(_) | Self::Readmit { .. } | Self::EraseAll { .. } => 6,
         }
     }
 }

@@ -14,7 +14,11 @@ use super::approvals::{ask, requested, revoke, set};
 use super::guard::{agree, joint, owned};
 use super::harness::*;
 
-const READMIT: Operation = Operation::ChangeHistory(HistoryChange::Readmit);
+const fn readmit(clients: Vec<ClientId>) -> Operation {
+    Operation::ChangeHistory(HistoryChange::Readmit { clients })
+}
+
+const READMIT: Operation = readmit(Vec::new());
 
 fn from_backup(host: &Host, administrators: &[u32]) -> Refoundation {
     Refoundation {
@@ -74,8 +78,10 @@ fn one_approved_change_readmits_200_users_but_none_who_was_revoked() {
     assert_eq!(Vec::from_iter((12..210).map(|id| record(host, id))), before);
     assert_eq!([4, 10, 11].map(|id| record(host, id).rule), [None, None, None]);
     assert_eq!(legacy(host), (None, vec![(11, Readmission::Revoked)]));
-    // Four administrators, the restore, the revocation and the readmission.
-    assert_eq!(log(host).len(), logged + 7);
+    // They follow four administrators, the restore and the revocation.
+    let readmitted = Vec::from_iter(log(host).into_iter().skip(logged + 6).map(|it| it.change));
+    assert_eq!(readmitted, [12..140, 140..210].map(|ids| readmit(ids.map(ClientId).collect())));
+    assert_eq!(ask(host, 1, &readmit(vec![ClientId(11)])), Err(Errno::EINVAL));
 
     ask(host, 1, &revoke(12)).unwrap();
     assert_eq!(ask(host, 1, &READMIT), Err(Errno::ENOENT));

@@ -113,7 +113,7 @@ fn all(session: &Session, waiting: &[Waiting], except: &[String]) -> anyhow::Res
         return Ok(());
     }
     eprintln!("to readmit: {}", names(&rest));
-    change_history(session, &HistoryChange::Readmit)
+    change_history(session, &HistoryChange::Readmit { clients: Vec::new() })
 }
 
 /// Each client is a change of its own, so that requests and log show its key.

@@ -52,7 +52,7 @@ pub(crate) fn describe(change: &HistoryChange, before: Option<&History>) -> Stri
         HistoryChange::Restored { backup } if is_archive(&backup) => {
             "IMPORT an archive of this time, which nobody has signed".into()
         }
-        HistoryChange::Readmit => "readmit the users who wait since the restore".into(),
+        HistoryChange::Readmit { .. } => "readmit the users who wait since the restore".into(),
         HistoryChange::Restored { backup } => {
             format!("RESTORE the backup of this time, digest {backup}; what followed it is gone")
         }
@@ -177,7 +177,7 @@ pub(crate) fn refusal(change: &HistoryChange, errno: Errno, before: &History, mo
                 most.saturating_sub(taken)
             )
         }
-        (HistoryChange::Readmit, Errno::ENOENT) => "no client waits for that".into(),
+        (HistoryChange::Readmit { .. }, Errno::ENOENT) => "no client waits for that".into(),
         (HistoryChange::Unschedule { name }, Errno::ENOENT) => {
             format!("there is no schedule {name:?}: {SEE_LIST}")
         }

@@ -121,6 +121,12 @@ pub(crate) fn describe_among(
             name_of(clients, *id)
         );
     }
+    if let Operation::ChangeHistory(HistoryChange::Readmit { clients: ids }) = change
+        && !ids.is_empty()
+    {
+        let named = ids.iter().map(|id| format!("client {id} {:?}", name_of(clients, *id)));
+        return format!("readmit {}", Vec::from_iter(named).join(", "));
+    }
     let mut change = change.clone();
     if let Operation::SetClient { client, record } = &mut change
         && record.name.is_empty()
