@@ -11,7 +11,6 @@ pub mod export;
 pub(crate) mod first_state;
 pub mod format;
 pub mod inspect;
-mod late;
 mod metrics;
 mod migrate;
 mod owner;

@@ -36,6 +36,8 @@ mod holders;
 mod losses;
 #[path = "replica/mistakes.rs"]
 mod mistakes;
+#[path = "replica/newcomers.rs"]
+mod newcomers;
 #[path = "replica/parting.rs"]
 mod parting;
 #[path = "replica/purge.rs"]

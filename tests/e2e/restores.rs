@@ -127,6 +127,7 @@ fn three_of_four_restore_and_no_key_returns_that_was_revoked_since() -> Result<(
         fails 'there is no client' admin east readmit --all --except daev
         admin east readmit --all --except dave || [[ $? == 3 ]]
         admin north readmit --all
+        admin east log | grep 'readmit client 5 "carol"$'
         fails revoked mount dave
         mount carol; grep kept mnt/file; echo more >>mnt/file; unmount
         admin east revoke carol; admin east readmit --all | grep 'no client is left'
@@ -135,11 +136,12 @@ fn three_of_four_restore_and_no_key_returns_that_was_revoked_since() -> Result<(
         [[ $began && ! $began < $before ]]
 
         mkdir west; cp east/cluster.toml west; certs west replica 3
-        cp -a west installed; new_disk west; node west format 2>said; [[ $(<said) != *listen* ]]
-        start west
+        cp -a west installed; new_disk west; node west format; start west
         agree east north replica set 3 --certificate west/replica.crt | grep 'It votes'
+        [[ $(<log) != *'may have voted'* ]]
         kill -KILL ${pids[3]}; wait ${pids[3]} || :; unset 'pids[3]'
-        new_disk installed; node installed format 2>&1 | grep 'will first listen'
+        new_disk installed; node installed format; start installed
+        until grep 'may have voted' log; do sleep 0.1; done
     "#;
     run_joint(FOUR, script)
 }
@@ -168,19 +170,6 @@ fn an_import_brings_back_no_administrator_and_gets_no_snapshot_signed() -> Resul
         sign() { admin east receipt $1 /file --out $1.receipt --sign key --signer east; }
         fails 'comes from an archive' sign old
         admin east snapshot take new --keep 1h; sign new
-    "#;
-    run_joint(FOUR, script)
-}
-
-#[test]
-fn a_key_that_has_voted_recovers_although_its_machine_was_lost() -> Result<()> {
-    let script = r#"
-        kill -KILL ${pids[3]}; wait ${pids[3]} || :; unset 'pids[3]'
-        new_disk west; fails 'already started' node west format
-        rm west/data.ids; node west format 2>said; grep 'will first listen' said
-        stop; start west
-        until ./node status --json --socket west/data/status.sock >said; do sleep 0.1; done
-        grep '"recovering":true' said
     "#;
     run_joint(FOUR, script)
 }

@@ -15,7 +15,7 @@ use core::ops::Deref;
 
 use bftfs_fs::DiskSpace;
 use bftfs_fs::policy::{DiskReport, PolicyOutput, ReplicaPolicy};
-use bftfs_proto::engine::{Input, Outbox, Output, Record, Release, To};
+use bftfs_proto::engine::{Input, Outbox, Output, Record, Recovery, Release, To};
 use bftfs_proto::message::{Data, Message};
 use bftfs_proto::replica::{Replica, Setup};
 use bftfs_proto::types::{Lsn, Mono, Now, Principal, ReplicaId, Seq};
@@ -127,6 +127,27 @@ impl<S: HostedService> ReplicaHost<S> {
         };
         host.follow_registry(now);
         Ok(host)
+    }
+
+    /// The same for a replica whose key may have voted with another disk. It does not vote before
+    /// [`Self::end_novelty`].
+    ///
+    /// # Errors
+    /// As [`Self::start`].
+    pub fn start_new(
+        with: HostSetup<S>,
+        mut remains: Remains,
+        now: Now,
+    ) -> Result<Self, RecoveryError> {
+        remains.records.push(Record::Recovery(Recovery::Begun));
+        let mut host = Self::start(with, remains, now)?;
+        host.replica.suspend_recovery();
+        Ok(host)
+    }
+
+    /// Lets a new replica vote at once, or after a recovery if its key `is_used`.
+    pub fn end_novelty(&mut self, is_used: bool) {
+        if is_used { self.replica.begin_to_recover() } else { self.replica.begin_to_vote() }
     }
 
     /// The replica as its own client, which no link reaches.

@@ -49,7 +49,8 @@ impl Origins {
     /// Whether a replica that has lost its disk must not execute the first batches. It cannot know
     /// whether they began with an empty file system, and the others soon reach a checkpoint for it.
     pub(crate) fn is_unknown_to(&self, replica: &Replica<impl Service>) -> bool {
-        replica.is_recovering() && replica.stable() == Seq(0) && self.own == Digest::ZERO
+        let may_have_lost = replica.is_recovering() || replica.is_new();
+        may_have_lost && replica.stable() == Seq(0) && self.own == Digest::ZERO
     }
 
     /// The replicas that say that they began with another state than this one.

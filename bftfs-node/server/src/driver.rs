@@ -33,6 +33,7 @@ use crate::certified::Certified;
 use crate::disk_space;
 use crate::evidence::Witness;
 use crate::inquiries::Inquiries;
+use crate::introductions::Introductions;
 use crate::level::levels;
 use crate::members::MemberWatch;
 use crate::ops::organisations::Organisations;
@@ -153,6 +154,7 @@ struct Driver {
     witness: Witness,
     removed_search: RemovedSearch,
     inquiries: Inquiries,
+    introductions: Introductions,
     watch: Watch,
     /// The level of this program.
     level: u32,
@@ -198,6 +200,7 @@ impl Driver {
             witness: Witness::open(&node.data, node.file.id),
             removed_search: RemovedSearch::default(),
             inquiries: Inquiries::default(),
+            introductions: node.introductions,
             watch: Watch::default(),
             level: levels().0,
         };
@@ -304,6 +307,13 @@ impl Driver {
             {
                 self.watch.hear(self.clock.now().mono, id.0, &message);
             }
+            Event::Message(from @ Principal::Replica(id), message)
+                if matches!(*message, Message::Introduction { .. } | Message::Status(_)) =>
+            {
+                let all = self.members.all();
+                self.introductions.hear(id, &message, &mut self.replica, all, &self.links);
+                self.step(Input::Message(from, message));
+            }
             Event::Message(from, message) => self.step(Input::Message(from, message)),
             Event::BadFrame(from) => self.step(Input::BadFrame(from)),
             Event::Silent(id) | Event::Disconnected(Principal::Replica(id)) => {
@@ -312,6 +322,7 @@ impl Driver {
             Event::Connected(from @ Principal::Replica(id)) => {
                 self.step(Input::Connected(id));
                 self.replica.parting.set_refusing(id, false);
+                self.introductions.greet(To::One(from), &self.links);
                 if let Some(greeting) = self.replica.origins.greeting(self.me, &self.replica) {
                     self.links.send(To::One(from), &greeting);
                 }
@@ -417,6 +428,10 @@ impl Driver {
         self.executed_at[0] = self.replica.executed();
         self.executed_at.rotate_left(1);
         self.members.expect_moves(&self.replica, &self.links);
+        self.introductions.review(&mut self.replica, self.members.all());
+        if self.replica.is_new() {
+            self.introductions.greet(To::Replicas, &self.links);
+        }
         self.step(Input::RoundTrips(self.links.round_trips()));
         self.consult(ReplicaHost::tick);
         let now = self.clock.now().mono;
@@ -582,6 +597,7 @@ impl Driver {
             replica,
             counters,
             recovering: self.replica.is_recovering(),
+            is_new: self.replica.is_new(),
             checkpoints: self.replica.certifier.requests(),
             certified: None,
             purge: None,

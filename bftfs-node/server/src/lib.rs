@@ -16,6 +16,7 @@ mod entry;
 pub mod evidence;
 pub mod history;
 mod inquiries;
+mod introductions;
 pub mod level;
 mod members;
 pub mod ops;

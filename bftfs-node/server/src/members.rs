@@ -50,6 +50,11 @@ impl MemberWatch {
         Self { me, own, file, data, has_kept_file: false, generation: 0, unproven: false }
     }
 
+    /// The replicas as the links know them.
+    pub(crate) fn all(&self) -> &[ReplicaMember] {
+        &self.file.replicas
+    }
+
     /// Keeps the cluster file if this replica was replaced. Call it before the proof is written:
     /// from then on others may learn it, and write that file anew.
     pub(crate) fn prepare_to_part(&mut self, replica: &Replica<FileSystem>) {

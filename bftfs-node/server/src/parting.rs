@@ -7,23 +7,16 @@ use std::fs;
 use std::path::Path;
 
 use bftfs_config::{ClusterFile, Identity};
-use bftfs_store::system;
 use tracing::warn;
 
+use crate::site::replace;
+
 const FILE: &str = "parting.toml";
-const NEW: &str = "parting.new";
 
 /// Keeps `file` in the data directory.
 pub(crate) fn keep(data: &Path, file: &ClusterFile) {
-    let disk = system::disk(data);
-    let written = disk.create(NEW).and_then(|new| {
-        new.write(file.to_toml().as_bytes(), 0)?;
-        disk.sync(&new)?;
-        disk.rename(NEW, FILE)?;
-        disk.sync_names()
-    });
-    if let Err(error) = written {
-        let path = disk.path(FILE);
+    if let Err(error) = replace(data, FILE, file.to_toml().as_bytes()) {
+        let path = data.join(FILE);
         warn!("cannot write {}, so this replica cannot start again: {error}", path.display());
     }
 }

@@ -14,6 +14,16 @@ pub fn site(data: &Path) -> Site {
     Site { buckets: Some(Arc::new(RealBuckets)), ..system::site(data) }
 }
 
+/// Replaces a small file of a data directory atomically and durably.
+pub(crate) fn replace(data: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
+    let (disk, draft) = (system::disk(data), format!("{name}.new"));
+    let new = disk.create(&draft)?;
+    new.write(bytes, 0)?;
+    disk.sync(&new)?;
+    disk.rename(&draft, name)?;
+    disk.sync_names()
+}
+
 /// Opens the bucket that the path of `--cold` describes.
 pub fn open_bucket(settings: &Path) -> anyhow::Result<OpenBucket> {
     ColdSettings::load(settings)?.open()

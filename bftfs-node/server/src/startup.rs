@@ -18,6 +18,7 @@ use bftfs_store::{DataError, DataOptions, Owner, Store, StoreBlocks, SyncPolicy}
 use rustix::process::geteuid;
 use tokio::sync::mpsc::UnboundedReceiver;
 
+use crate::introductions::Introductions;
 use crate::level::levels;
 use crate::site::site;
 use crate::storage::Storage;
@@ -60,6 +61,8 @@ pub struct Node {
     pub replica: ReplicaHost<FileSystem>,
     /// Its data directory.
     pub data: PathBuf,
+    /// Whether its key has had another one, and what it knows of the other replicas' keys.
+    pub(crate) introductions: Introductions,
     /// Disk space to keep free; if `None`, it depends on the size of the disk.
     pub reserve_bytes: Option<u64>,
     /// The journal for its records.
@@ -94,12 +97,15 @@ impl Node {
         let blocks = store.blocks();
         blocks.serve(if alone { relaunch::alone } else { relaunch::among_others });
         let (cluster, signer) = (file.cluster(), identity.signer());
+        let introductions = Introductions::open(&paths.data, &remains, &file.replicas)?;
         let setup = Setup { cluster, me, signer, source: Arc::new(blocks.clone()) };
         let setup =
             HostSetup { store: Box::new(blocks.clone()), ..HostSetup::new(setup, service(&file)) };
         let clock = Clock::default();
-        let replica = ReplicaHost::start(setup, remains, clock.now());
-        let replica = replica.map_err(|error| explain(error, &paths.data))?;
+        let start =
+            if introductions.is_new() { ReplicaHost::start_new } else { ReplicaHost::start };
+        let replica =
+            start(setup, remains, clock.now()).map_err(|error| explain(error, &paths.data))?;
         follow(&mut file, &identity, &replica)?;
         Ok(Self {
             me,
@@ -108,6 +114,7 @@ impl Node {
             clock,
             replica,
             data: paths.data.clone(),
+            introductions,
             reserve_bytes: None,
             journal,
             blocks,

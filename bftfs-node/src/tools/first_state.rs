@@ -25,7 +25,7 @@ use serde::Serialize;
 use tracing::warn;
 
 use super::owner::as_owner;
-use super::{checked, late, migrate, used_ids};
+use super::{checked, migrate, used_ids};
 
 /// What to do about a cluster file that cannot begin a restore.
 pub(super) const FOUND_AGAIN: &str = "Move the directory of the cluster file away, and found the \
@@ -134,7 +134,6 @@ impl Inheritance<'_> {
         member: &Member,
         blocks: &mut dyn Iterator<Item = io::Result<Block>>,
     ) -> Result<(FirstState, Digest)> {
-        let records = late::first_records(member)?;
         // The new cluster has no sessions. For `members`, see `HostedService::adopt`.
         let (sessions, time, members) = (Tree::new().seal(), self.time, self.origin);
         let root =
@@ -150,9 +149,7 @@ impl Inheritance<'_> {
         };
         let (site, options) = (site(&paths.data), member.options_for(&paths.data));
         let fill = Some(Fill { write, cold: self.cold });
-        as_owner(&paths.data, || {
-            data::format_with(&site, &member.owner, &options, &records, fill)
-        })?;
+        as_owner(&paths.data, || data::format_with(&site, &member.owner, &options, &[], fill))?;
         used_ids::note(&paths.data, &member.owner);
         Ok(made.expect("the store was filled"))
     }

@@ -10,17 +10,19 @@ use bftfs_fs::succession::archive_origin;
 use bftfs_node_server::site::site;
 use bftfs_node_server::startup::{Member, Paths};
 use bftfs_proto::Digest;
+use bftfs_proto::engine::{Record, Recovery};
 use bftfs_proto::types::{ReplicaId, Wall};
 use bftfs_state::Block;
 use bftfs_store::data;
+use bftfs_store::records::entry;
 
 use super::first_state::{FOUND_AGAIN, Inheritance, refuse_mark};
 use super::owner::as_owner;
-use super::{archive, late, used_ids};
+use super::{archive, used_ids};
 
 /// Creates the data directory of a replica: of a new cluster, or of a replica whose data is `lost`.
 /// The latter listens first (`docs/protocol.md`, recovery without state). So does the former, if
-/// the others say that the cluster has run.
+/// the others tell it at its start that its key has had other data.
 ///
 /// # Errors
 /// If a file is missing, malformed or another replica's, if there is data already, if the cluster
@@ -35,11 +37,11 @@ pub fn format(paths: &Paths, me: ReplicaId, lost: bool) -> anyhow::Result<()> {
         paths.cluster.display()
     );
     let records = if lost {
-        late::recovering()
+        vec![entry(&Record::Recovery(Recovery::Begun))]
     } else {
         used_ids::check(&paths.data, owner)?;
         refuse_successor(paths, file)?;
-        late::first_records(&member)?
+        Vec::new()
     };
     as_owner(&paths.data, || data::format(&site(&paths.data), owner, options, &records))?;
     used_ids::note(&paths.data, owner);

@@ -89,6 +89,7 @@ impl Environment {
             | Message::Condition(_)
             | Message::Scrub(_)
             | Message::ScrubProgress(_)
+            | Message::Introduction { .. }
             | Message::Vitals { .. }
             | Message::Lacks(..)
             | Message::Want(_) => {}

@@ -160,5 +160,6 @@ pub(crate) fn kind(message: &Message) -> &'static str {
         Message::Vitals { .. } => "vitals",
         Message::Scrub(_) => "scrub",
         Message::ScrubProgress(_) => "scrub-progress",
+        Message::Introduction { .. } => "introduction",
     }
 }

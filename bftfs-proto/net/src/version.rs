@@ -82,7 +82,7 @@ pub(crate) fn chosen_name(quic: &quinn::Connection) -> Vec<u8> {
 
 /// Whether the wire version of a connection has this kind of message.
 pub(crate) fn carries(quic: &quinn::Connection, message: &Message) -> bool {
-    !matches!(message, Message::Scrub(_) | Message::ScrubProgress(_))
+    !matches!(message, Message::Scrub(_) | Message::ScrubProgress(_) | Message::Introduction { .. })
         || !chosen_name(quic).starts_with(WITHOUT_SCRUBS.as_bytes())
 }
 

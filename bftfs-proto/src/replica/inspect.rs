@@ -164,6 +164,7 @@ impl<S: Service> Replica<S> {
             listening: self
                 .recovering
                 .as_ref()
+                .filter(|recovering| !recovering.is_new)
                 .map(|recovering| recovering.bounds.map(|(seq, view)| (seq.0, view.0))),
             diverged: self.is_diverged(),
             replaced: self.is_replaced(),
@@ -294,7 +295,7 @@ impl<S: Service> Replica<S> {
     /// Whether the replica recovers without its state and does not vote yet.
     #[must_use]
     pub fn is_recovering(&self) -> bool {
-        self.recovering.is_some()
+        self.recovering.is_some() && !self.is_new()
     }
 
     /// Whether it votes, as far as it knows: it is ready to, and takes part in its view.

@@ -6,6 +6,9 @@
 //! for that: a sequence number two windows above the highest proven stable checkpoint, and a view
 //! two above the highest of theirs. Until its own stable checkpoint and its view have reached both,
 //! it executes what the others decide, and counts as faulty.
+//!
+//! A *new* replica does not know whether it has lost a disk. It does not vote either, and asks for
+//! no bounds, until its driver has found that out.
 
 use alloc::collections::BTreeMap;
 
@@ -31,6 +34,8 @@ pub(super) struct Recovering {
     /// The views of the replicas whose stable checkpoint and view are proven here.
     views: BTreeMap<ReplicaId, View>,
     pub(super) bounds: Option<(Seq, View)>,
+    /// Its key may never have voted. The journal has no record of this.
+    pub(super) is_new: bool,
 }
 
 impl<S: Service> Replica<S> {
@@ -40,11 +45,47 @@ impl<S: Service> Replica<S> {
         self.recovering.is_none() && self.is_member()
     }
 
+    /// Suspends a recovery that has only begun, until [`Self::begin_to_vote`] or
+    /// [`Self::begin_to_recover`].
+    pub fn suspend_recovery(&mut self) {
+        self.recovering.iter_mut().for_each(|it| it.is_new = it.bounds.is_none());
+    }
+
+    /// Whether it waits to be told if its key has voted before.
+    #[must_use]
+    pub fn is_new(&self) -> bool {
+        self.recovering.as_ref().is_some_and(|recovering| recovering.is_new)
+    }
+
+    /// The key of this new replica has never voted.
+    pub fn begin_to_vote(&mut self) {
+        if self.halted.is_some() || self.recovering.take_if(|it| it.is_new).is_none() {
+            return;
+        }
+        if self.views.active {
+            self.pipeline.propose_next = true;
+            self.vote_for_open();
+        } else {
+            self.send_view_change();
+            self.advance_view_change();
+        }
+        self.consider_leaving();
+        self.settle();
+    }
+
+    /// The key of this new replica may have voted.
+    pub fn begin_to_recover(&mut self) {
+        if self.is_new() {
+            self.replay_recovery(Recovery::Begun);
+            self.outputs.append(Record::Recovery(Recovery::Begun));
+        }
+    }
+
     pub(super) fn replay_recovery(&mut self, recovery: Recovery) {
         self.recovering = match recovery {
             Recovery::Begun => Some(Recovering::default()),
             Recovery::Until(seq, view) => {
-                Some(Recovering { bounds: Some((seq, view)), views: BTreeMap::new() })
+                Some(Recovering { bounds: Some((seq, view)), ..Recovering::default() })
             }
             Recovery::Done => None,
         };
@@ -92,7 +133,7 @@ impl<S: Service> Replica<S> {
         let ahead = self.lag.ahead().unwrap_or(Seq(0));
         let proven = self.log.low().max(ahead);
         let Some(recovering) =
-            self.recovering.as_mut().filter(|recovering| recovering.bounds.is_none())
+            self.recovering.as_mut().filter(|it| it.bounds.is_none() && !it.is_new)
         else {
             return;
         };
@@ -125,6 +166,10 @@ impl<S: Service> Replica<S> {
         }
         self.recovering = None;
         self.outputs.append(Record::Recovery(Recovery::Done));
+        self.vote_for_open();
+    }
+
+    fn vote_for_open(&mut self) {
         self.adopt_choice();
         let open: alloc::vec::Vec<Seq> = self.log.iter().map(|(seq, _)| seq).collect();
         open.into_iter().for_each(|seq| self.try_accept(seq));

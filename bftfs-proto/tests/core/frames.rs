@@ -100,6 +100,7 @@ fn of_replicas() -> Vec<Message> {
         Message::Members(Vec::new()),
         Message::Condition(Condition::default()),
         Message::ScrubProgress(ScrubProgress::default()),
+        Message::Introduction { own: Digest::ZERO, yours: Some(Digest::ZERO) },
     ]
 }
 

@@ -145,6 +145,7 @@ fn use_message(from: Principal, message: &Message, bytes: usize) {
         | Message::Condition(_)
         | Message::Scrub(_)
         | Message::ScrubProgress(_)
+        | Message::Introduction { .. }
         | Message::Vitals { .. }
         | Message::Lacks(..)
         | Message::Want(_)

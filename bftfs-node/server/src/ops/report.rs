@@ -101,6 +101,8 @@ pub(crate) struct StatusReport {
     pub(crate) counters: CounterReport,
     /// Whether it recovers without its state. `listening` is null until it knows its bounds.
     pub(crate) recovering: bool,
+    /// Whether it waits to hear that its key has not voted with other data.
+    pub(crate) is_new: bool,
     /// The checkpoints that backups have asked for.
     pub(crate) checkpoints: CheckpointRequests,
     /// Only for the command `certificate`.
@@ -316,6 +318,9 @@ impl StatusReport {
                 return phase;
             }
             () if !self.hears_quorum() => "it hears fewer replicas than a quorum",
+            () if self.is_new => {
+                "its data is new, and too few others have told it whether its key has voted before"
+            }
             () if self.stall.is_some() => {
                 "it waits for contents. Bring back a bucket or replica that has them, or see \
                  docs/lost-files.md"

@@ -55,6 +55,7 @@ impl Topic {
             | Message::Decided(_)
             | Message::Fetch(_)
             | Message::Data(_)
+            | Message::Introduction { .. }
             | Message::Vitals { .. }
             // A replica sends no client these.
             | Message::Offers(_)

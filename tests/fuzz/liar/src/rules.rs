@@ -71,7 +71,9 @@ impl Kind {
             Message::Checkpoint(_) => Self::Checkpoint,
             Message::ViewChange(_) => Self::ViewChange,
             Message::NewView(_) => Self::NewView,
-            Message::Status(_) | Message::Vitals { .. } => Self::Status,
+            Message::Status(_) | Message::Vitals { .. } | Message::Introduction { .. } => {
+                Self::Status
+            }
             Message::Decided(_) => Self::Decided,
             Message::Data(Data::Stable(..)) => Self::Stable,
             Message::Fetch(_) | Message::Data(_) | Message::Offers(_) => Self::Content,

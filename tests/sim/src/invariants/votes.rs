@@ -277,6 +277,7 @@ fn votes_in(cluster: &Digest, message: &Message) -> Vec<DurableVote> {
         | Message::Condition(_)
         | Message::Scrub(_)
         | Message::ScrubProgress(_)
+        | Message::Introduction { .. }
         | Message::Vitals { .. }
         | Message::Lacks(..)
         | Message::Want(_) => Vec::new(),
