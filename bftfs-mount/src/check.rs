@@ -122,9 +122,13 @@ fn directory(point: &Path) -> String {
 }
 
 /// What a kernel of this release lacks. Only a mount learns whether a distribution has added it.
+/// Whether a release of Linux is older than a version.
+pub(crate) fn is_older(release: &str, version: [u32; 2]) -> bool {
+    release.split(['.', '-', '+']).map_while(|number| number.parse::<u32>().ok()).lt(version)
+}
+
 fn kernel(release: &str) -> String {
-    let numbers = release.split(['.', '-', '+']).map_while(|number| number.parse::<u32>().ok());
-    if numbers.lt([6, 6]) {
+    if is_older(release, [6, 6]) {
         format!("Linux {release} is older than 6.6. Without a backport, {NEEDS_PAGE_CACHE}")
     } else {
         format!("Linux {release} lacks nothing")

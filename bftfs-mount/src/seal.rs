@@ -18,10 +18,12 @@ use bftfs_fs::history::{RETENTION_XATTR, seal_value};
 use clap::Parser;
 use rustix::fs::{FileType, XattrFlags, setxattr};
 use rustix::io::Errno;
+use rustix::system::uname;
 
 use self::compare::Entry;
 use self::files::Opened;
 use self::work::{Failure, Problem, Work};
+use crate::check::is_older;
 
 const CHANGED: &str = "it has changed meanwhile; run this again";
 
@@ -50,6 +52,10 @@ impl SealCli {
     pub fn run(self) -> ExitCode {
         if self.source.is_some() && self.paths.len() > 1 {
             work::say("--source is compared with one PATH: give only that");
+            return ExitCode::from(2);
+        }
+        if is_older(&uname().release().to_string_lossy(), [5, 11]) {
+            work::say("this needs Linux 5.11: run it on another machine");
             return ExitCode::from(2);
         }
         let (work, mut outcome) = (Work::default(), "nothing was sealed");
@@ -117,10 +123,7 @@ fn seal_all(work: &Work, levels: &[Vec<Entry>]) -> Result<(), Failure> {
         });
         work.verdict()?;
     }
-    let mut listings = place::Listings::default();
-    for top in levels.iter().take(1).flatten() {
-        work.note(listings.check_path(&top.path, top.stamp));
-    }
+    work.each(&levels[0], |top| place::check_path(&top.path, top.stamp));
     check_sources(work, levels)
 }
 

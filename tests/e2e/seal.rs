@@ -118,7 +118,10 @@ fn caches_of_the_kernel_hide_no_difference() {
 
         cp -a 17 b/cases/18; diff -r 17 a/cases/18
         mv b/cases/{18,moved}; mkdir -p b/cases/18/sub
-        keeps 1 '' --source 17/sub a/cases/18/sub
+        keeps 1 'renamed or replaced' --source 17/sub a/cases/18/sub
+        cp -a 17 b/cases/19; diff -r 17 a/cases/19; mv b/cases/{19,gone}
+        keeps 1 '' --source 17 a/cases/19
+        [[ ! -e b/cases/19 ]]
 
         # The replicas refuse what alice writes through a mapping, but her kernel shows it.
         echo fake >b/cases/mapped
@@ -204,6 +207,6 @@ fn a_confined_user_is_admitted_in_one_round_and_seals_alone() {
         fails 'not permitted' carol rm -f c/17/link
         carol ./seal c
         carol mkdir -p c/unlisted/18; carol chmod 333 c/unlisted
-        fails 'cannot list it' carol ./seal c/unlisted/18
+        carol ./seal c/unlisted/18
     "#);
 }

@@ -1,7 +1,7 @@
 //! Files that are used through descriptors, so that nobody can put another in the place of one.
 
 use std::collections::BTreeMap;
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::os::unix::fs::DirEntryExt as _;
 use std::path::{Path, PathBuf};
@@ -9,13 +9,12 @@ use std::{fs, io};
 
 use bftfs_fs::Time;
 use rustix::fs::{
-    AtFlags, CWD, FileType, Mode, OFlags, ResolveFlags, StatxFlags, makedev, open, openat2, statx,
+    AtFlags, CWD, FileType, Mode, OFlags, ResolveFlags, StatxFlags, linkat, makedev, open, openat2,
+    statx,
 };
+use rustix::io::Errno;
 
 use super::work::Problem;
-
-/// The names in a directory, and their inodes.
-pub(super) type Names = BTreeMap<OsString, u64>;
 
 /// One version of one file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,7 +63,19 @@ impl Opened {
         format!("/proc/self/fd/{}", self.descriptor.as_raw_fd()).into()
     }
 
-    pub(super) fn names(&self) -> io::Result<Names> {
+    /// The file that has a name in this directory now, whatever the kernel has cached.
+    pub(super) fn look_up(&self, name: &OsStr) -> rustix::io::Result<Self> {
+        // Since Linux 5.11, a call that would make a name asks the mount for it, also with
+        // `actimeo`. This one makes none, as a directory cannot be linked.
+        match linkat(&self.descriptor, ".", &self.descriptor, name, AtFlags::empty()) {
+            Err(Errno::EXIST) => Self::any(&self.handle().join(name), false),
+            Ok(()) | Err(Errno::PERM) => Err(Errno::NOENT),
+            Err(other) => Err(other),
+        }
+    }
+
+    /// The names in this directory, and their inodes.
+    pub(super) fn names(&self) -> io::Result<BTreeMap<OsString, u64>> {
         fs::read_dir(self.handle())?.map(|it| it.map(|it| (it.file_name(), it.ino()))).collect()
     }
 

@@ -1,15 +1,12 @@
 //! Checks that a path leads to retained files, and that no client can make it lead elsewhere.
 
-use std::collections::BTreeMap;
-use std::collections::btree_map::Entry::{Occupied, Vacant};
-use std::io;
 use std::path::{Path, PathBuf, absolute};
 
 use bftfs_fs::history::RETENTION_XATTR;
 use rustix::fs::lgetxattr;
 use rustix::io::Errno;
 
-use super::files::{Names, Opened, Stamp};
+use super::files::{Opened, Stamp};
 use super::work::Problem;
 
 /// As many as Linux follows in one path.
@@ -40,37 +37,22 @@ pub(super) fn resolve(given: &Path) -> Result<PathBuf, Problem> {
     Err(Problem::at(given)(Errno::LOOP))
 }
 
-/// The names in directories, which the kernel may have cached wrongly with `actimeo`.
-#[derive(Default)]
-pub(super) struct Listings(BTreeMap<(u64, u64), Names>);
-
-impl Listings {
-    /// Checks that a sealed file has this path. Nothing above a sealed file can be renamed, so it
-    /// is enough to see each name once, from the last to the first.
-    pub(super) fn check_path(&mut self, path: &Path, mut file: Stamp) -> Result<(), Problem> {
-        for below in path.ancestors() {
-            let Some(above) = below.parent() else { break };
-            let directory = Opened::stored(above)?;
-            if directory.stamp.id.0 != file.id.0 {
-                break;
-            }
-            let unlisted = |why| {
-                Problem::unsure(above, format_args!("cannot list it, to check the path: {why}"))
-            };
-            let names = self.of(&directory).map_err(unlisted)?;
-            // `..` has no name, and is never in another place.
-            if below.file_name().is_some_and(|name| names.get(name) != Some(&file.id.1)) {
-                return Err(Problem::wrong(below, "it was renamed or replaced; run this again"));
-            }
-            file = directory.stamp;
+/// Checks that a sealed file has this path. Nothing above a sealed file can be renamed, so it is
+/// enough to see each name once, from the last to the first.
+pub(super) fn check_path(path: &Path, mut file: Stamp) -> Result<(), Problem> {
+    for below in path.ancestors() {
+        let Some(above) = below.parent() else { break };
+        let directory = Opened::stored(above)?;
+        if directory.stamp.id.0 != file.id.0 {
+            break;
         }
-        Ok(())
+        // `..` has no name, and is never in another place.
+        if let Some(name) = below.file_name()
+            && directory.look_up(name).map_err(Problem::at(below))?.stamp.id != file.id
+        {
+            return Err(Problem::wrong(below, "it was renamed or replaced; run this again"));
+        }
+        file = directory.stamp;
     }
-
-    fn of(&mut self, directory: &Opened) -> io::Result<&Names> {
-        Ok(match self.0.entry(directory.stamp.id) {
-            Occupied(known) => known.into_mut(),
-            Vacant(place) => place.insert(directory.names()?),
-        })
-    }
+    Ok(())
 }
