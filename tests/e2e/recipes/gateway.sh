@@ -98,6 +98,7 @@ check() { recipe 'check --download'; }
 echo more >>b/objects/scans/21/sub/large
 fails differ check
 cp b/objects/scans/21/sub/large 21/sub
+check
 recipe 'bftfs-seal /mnt/gateway' | grep ' 3 files'
 check 2>&1 | grep ' 3 matching files'
 refused tee -a b/objects/scans/21/sub/large
