@@ -108,6 +108,63 @@ fn a_link_to_the_expired_file_of_another_does_not_erase_its_past() {
 }
 
 #[test]
+fn force_spares_a_file_that_the_first_administrator_saw_with_another_name() {
+    on_a_mount(
+        r#"
+        admin retain cases --for 0; mkdir m/cases/{17,18}; echo evidence >m/cases/17/scan
+        admin snapshot take monday; ln m/cases/{17/scan,18/junk}
+        admin set dev --admin; admin approvals 2
+        fails 'names too: "/cases/17/scan"' admin erase cases/18 --recursive --force
+        rm m/cases/17/scan
+        who=dev fails '"reason":"later"' admin erase cases/18 --recursive --force --json
+        grep evidence m/.snapshots/monday/cases/17/scan
+        "#,
+    );
+}
+
+#[test]
+fn it_fails_if_it_cannot_check_what_is_left() {
+    on_a_mount(
+        r#"
+        admin retain cases --for 7y; mkdir -m 700 m/cases/17; echo private >m/cases/17/scan
+        admin snapshot take monday; admin set dev --admin --uids 7 --gids 7 --squash 7:7
+        who=dev fails 'cannot check for former directories' admin erase cases/17/scan
+        [[ $said != *done:* && $(admin erase cases/17/scan) == done:* ]]
+        "#,
+    );
+}
+
+#[test]
+fn it_goes_on_after_a_crash_of_all_replicas_and_needs_no_new_approval() {
+    with_cluster(1, |lab| {
+        let mount = lab.mount("m", MountMode::Relatime)?;
+        let begin = r#"
+        admin retain cases --for 7y; mkdir m/cases/17
+        python3 -c '
+import os
+for name in "abcd":
+    file = os.open("m/cases/17/" + name, os.O_CREAT | os.O_WRONLY)
+    for block in range(600): os.pwrite(file, b"to be erased", block << 15)'
+        admin snapshot take monday; admin set dev --admin; admin approvals 2
+        fails recorded admin erase cases/17 -r
+        who=dev; bftfs-node admin $(keys) erase cases/17 -r &
+        while [[ -e m/cases/17/a ]]; do sleep 0.05; done
+        kill $! || true
+        "#;
+        bash(lab, &(prelude(lab)? + begin))?;
+        drop(mount);
+        lab.cluster.kill(0)?;
+        lab.cluster.restart(0)?;
+        let end = r#"
+        [[ $(admin erase cases/17 -r) == done:* ]]
+        bftfs-node purge --socket $cluster/replica-0/data/status.sock
+        fails '' grep -rlaFs 'to be erased' $cluster/replica-0/data; [[ -z $said ]]
+        "#;
+        bash(lab, &(prelude(lab)? + end))
+    });
+}
+
+#[test]
 fn earlier_files_are_found_in_a_renamed_directory_and_named_in_a_former_one() {
     on_a_mount(
         r#"

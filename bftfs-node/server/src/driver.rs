@@ -11,7 +11,7 @@ use bftfs_config::Identity;
 use bftfs_config::identity::days_left;
 use bftfs_fs::history::RemovedSearch;
 use bftfs_fs::policy::{Lapse, PolicyOutput, ReplicaPolicy, TICK_NANOS};
-use bftfs_fs::{AwaitedFiles, FileSystem, registry, removed_files, replicas_below};
+use bftfs_fs::{AwaitedFiles, FileSystem, GarbageRounds, registry, removed_files, replicas_below};
 use bftfs_host::{HostStore as _, ReplicaHost};
 use bftfs_net::{Clock, Event, Events, Links, Standing};
 use bftfs_ops::{OperatorCommand, notify_ready};
@@ -153,6 +153,7 @@ struct Driver {
     members: MemberWatch,
     witness: Witness,
     removed_search: RemovedSearch,
+    garbage_rounds: GarbageRounds,
     inquiries: Inquiries,
     introductions: Introductions,
     watch: Watch,
@@ -199,6 +200,7 @@ impl Driver {
             members: MemberWatch::new(node.me, &node.file, &node.data),
             witness: Witness::open(&node.data, node.file.id),
             removed_search: RemovedSearch::default(),
+            garbage_rounds: GarbageRounds::default(),
             inquiries: Inquiries::default(),
             introductions: node.introductions,
             watch: Watch::default(),
@@ -498,14 +500,15 @@ impl Driver {
             report.certified = self.certify(Seq(seq));
         }
         if let OperatorCommand::Purge { .. } = order.command {
-            let (files, has_garbage) = removed_files(self.replica.tree());
+            let (files, is_erasing) = removed_files(self.replica.tree());
             let removed_files = files.iter().map(|ino| ino.0).collect();
             let (store, stored_seq) = self.blocks.purge_report();
             let is_journal_purged = self.journal.is_purged();
             let data = std::path::absolute(&self.data).unwrap_or_default().display().to_string();
             report.purge = Some(Purging {
                 removed_files,
-                has_garbage,
+                is_erasing,
+                garbage_round: self.garbage_rounds.look(self.replica.tree()),
                 stored_seq,
                 store,
                 is_journal_purged,

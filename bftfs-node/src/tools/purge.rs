@@ -95,9 +95,15 @@ impl Status {
         Ok(now)
     }
 
-    /// Waits until the cluster has freed and erased all that it can. Each batch does some of that.
+    /// Waits until erasures have ended, and what was removed by then is freed. Each batch does some
+    /// of that.
     fn after_garbage(mut self, socket: &Path) -> anyhow::Result<Self> {
-        while self.purge.has_garbage {
+        while self.purge.is_erasing {
+            self = self.after_checkpoint(socket)?;
+        }
+        // The present round may have begun earlier, so the next one has to end too.
+        let first = self.purge.garbage_round.unwrap_or(0);
+        while self.purge.garbage_round.is_some_and(|it| (first..=first + 1).contains(&it)) {
             self = self.after_checkpoint(socket)?;
         }
         Ok(self)
@@ -122,14 +128,14 @@ pub(crate) fn run(
     // The contents of a removed file are live until the mounts and later batches have freed them.
     let (began, mut open) = (Instant::now(), now.purge.removed_files.clone());
     while !open.is_empty() && began.elapsed() < OPEN_PATIENCE {
-        now = now.next(socket, false)?.after_garbage(socket)?;
+        now = now.next(socket, false)?;
         if open.len() == REMOVED_FILES_MAX {
             open.clone_from(&now.purge.removed_files);
         }
         let is_partial = now.purge.removed_files.len() == REMOVED_FILES_MAX;
         open.retain(|ino| is_partial || now.purge.removed_files.contains(ino));
     }
-    now.after_checkpoint(socket)?;
+    now.after_garbage(socket)?.after_checkpoint(socket)?;
     now = Status::ask(socket, true)?;
     bar.set_message("purging");
     let (request, mut changed) = (now.purge.store.requested + 1, Instant::now());
@@ -234,9 +240,10 @@ impl Findings {
             unchecked.into_iter().filter_map(|(what, why)| Some(format!("{what}: {}", why?)));
         let mut findings = Self { left, names: BTreeMap::new(), unchecked: unchecked.collect() };
         let is_own = |name: &String| cold.name.as_ref() == Some(name);
-        let former = store.cold_names.iter().filter(|it| !is_own(it) && !shared_with.contains(it));
+        let is_shared = |name: &str| shared_with.iter().any(|it| it.trim_end_matches('/') == name);
+        let former = store.cold_names.iter().filter(|it| !is_own(it) && !is_shared(it));
         findings.name(Leftover::FormerNames, former.map(|it| format!("{it}/")));
-        let versions = store.versions.keys().filter(|it| is_own(it) || !shared_with.contains(it));
+        let versions = store.versions.keys().filter(|it| is_own(it) || !is_shared(it));
         findings.name(Leftover::Versions, versions.map(|it| format!("{it}/")));
         findings.name(Leftover::Snapshots, now.purge.snapshots.iter().flatten().cloned());
         findings

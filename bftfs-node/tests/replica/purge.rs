@@ -106,6 +106,6 @@ fn a_backup_and_unknown_objects_are_named_and_then_the_bucket_is_purged() {
     fs::create_dir(folder.with_file_name(&other)).unwrap();
     fs::rename(&unknown, folder.with_file_name(&other).join("1.pack")).unwrap();
     assert_eq!(purge(&cluster), (1, json!({"former_names": 1})));
-    let shared = format!("purge --socket replica-0/data/status.sock --shared-with {other}");
+    let shared = format!("purge --socket replica-0/data/status.sock --shared-with {other}/");
     assert_eq!(said(&mut node(&cluster, &shared)).0, 0);
 }

@@ -59,13 +59,32 @@ pub(crate) fn has_garbage(tree: &Tree) -> bool {
 /// Maximum number of files that [`removed_files`] returns.
 pub const REMOVED_FILES_MAX: usize = 256;
 
-/// What the tree still has of removed files: some that mounts may have open, and whether later
-/// operations have others to free or to erase.
+/// Some removed files that mounts may have open, and whether an erasure is under way.
 pub fn removed_files(tree: &Tree) -> (Vec<Ino>, bool) {
     let kept = tree.prefix(&[table::ORPHAN]).filter_map(|(key, _)| layout::split_two(key));
     let limbo = tree.prefix(&[table::LIMBO]).map(|(_, it)| layout::decode::<limbo::Limbo>(it).ino);
     let files = kept.map(|(_, ino)| Ino(ino)).chain(limbo).take(REMOVED_FILES_MAX);
-    (files.collect(), has_garbage(tree))
+    (files.collect(), erasure::is_erasing(tree))
+}
+
+/// Tells when the garbage of some moment has gone, although a busy cluster may always have some.
+#[derive(Debug, Default)]
+pub struct GarbageRounds {
+    number: u64,
+    /// The last garbage at the beginning of this round. All before it is swept earlier.
+    last: Option<Vec<u8>>,
+}
+
+impl GarbageRounds {
+    /// The number of the present round, or `None` without garbage. A round ends when all garbage
+    /// that was there at its beginning has gone.
+    pub fn look(&mut self, tree: &Tree) -> Option<u64> {
+        if !self.last.as_ref().is_some_and(|key| tree.contains(key)) {
+            self.number += 1;
+            self.last = tree.prefix(&[table::GARBAGE]).last().map(|(key, _)| key.into());
+        }
+        self.last.as_ref().map(|_| self.number)
+    }
 }
 
 /// The sessions that have locks, waits or a custody. One that was closed may still have locks.
@@ -155,6 +174,9 @@ impl Writer<'_> {
     pub(crate) fn sweep(&mut self) {
         self.build_index();
         self.sweep_limbo();
+        if self.client.as_replica().is_some() {
+            self.continue_erasures();
+        }
         while self.may_remove()
             && let Some((key, keeper)) = self.tree.prefix(&[table::GARBAGE]).next()
         {
@@ -174,9 +196,6 @@ impl Writer<'_> {
                     self.end_history();
                 }
             }
-        }
-        if self.client.as_replica().is_some() {
-            self.continue_erasures();
         }
     }
 

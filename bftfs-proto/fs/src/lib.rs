@@ -50,7 +50,7 @@ pub use call::{
 pub use check::{CheckNotes, Inconsistency, check, check_with, open_checked};
 pub use errno::Errno;
 pub use execute::Effect;
-pub use garbage::{REMOVED_FILES_MAX, removed_files};
+pub use garbage::{GarbageRounds, REMOVED_FILES_MAX, removed_files};
 pub use inspect::{inspect, statistics};
 pub use level::{LEVEL, LevelOf, agreed_level, claimed_level, level_report};
 pub use operation::{

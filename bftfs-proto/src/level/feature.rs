@@ -80,6 +80,7 @@ features! {
     5 ShownBalances "statfs shows a client its reservation, and those of others as used.",
     5 CountedRuns "A snapshot does not record the absence of later runs of authors.",
     6 Seals "The owner of a retained file can end its grace and freeze it.",
+    6 RemovedNames "The time at which a client removes a retained name is recorded.",
     // Storage.
     3 RecordedMemory "A checkpoint records the memory that the keys of the service take.",
     3 LastingShortage "The report of a nearly full disk outlasts the session that made it.",

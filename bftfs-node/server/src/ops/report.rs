@@ -118,8 +118,10 @@ pub(crate) struct StatusReport {
 pub struct Purging {
     /// Some inodes without a name, which mounts may have open.
     pub removed_files: Vec<u64>,
-    /// Later operations will free more of removed files and snapshots, or go on erasing.
-    pub has_garbage: bool,
+    /// An erasure is under way.
+    pub is_erasing: bool,
+    /// See [`bftfs_fs::GarbageRounds::look`].
+    pub garbage_round: Option<u64>,
     /// The number of the stored checkpoint.
     pub stored_seq: u64,
     /// The packs and objects.

@@ -23,10 +23,17 @@ impl Reference {
         let (dir, name) = (self.follow(&path.slice(..slash))?.2, path.slice(slash + 1..));
         let live = self.find(&Credentials::default(), Ino(dir), &name)?;
         when(Errno::EINVAL, asked > at.now)?;
+        when(Errno::ESTALE, self.files[&dir].made() > asked)?;
         when(Errno::ENOENT, self.all_names(dir, LIVE).iter().all(|it| it.1 != name))?;
         when(Errno::EPERM, self.is_held(live.unwrap_or(dir)))?;
         self.erase_in(at, (dir, Some(&name), LIVE), (asked, is_forced));
         Ok(())
+    }
+
+    pub(crate) fn note_unlink(&mut self, ino: u64, now: Time) {
+        if self.files[&ino].is_dir() || !self.has_grace(ino) {
+            self.history.unlinked.insert(ino, now);
+        }
     }
 
     /// The names that a directory had up to a snapshot, each with its last snapshot and file.
@@ -51,19 +58,19 @@ impl Reference {
             |model: &Self, ino| model.files.contains_key(&ino) && model.stat(ino).nlink > 0;
         for (number, name, file) in self.all_names(dir, until) {
             let (ino, is_live) = (file.stat.ino.0, number == LIVE);
-            let is_doubtful = match self.snapshot(number) {
-                _ if file.is_dir() || is_forced => false,
-                Some(then) => then.stat(ino).nlink > 1,
-                None => file.stat.ctime > asked && file.stat.ctime != at.now,
-            };
-            let is_other = only.is_some_and(|only| *only != name);
-            if is_other || is_doubtful || file.made() > asked || self.is_held(ino) {
+            let ctime = file.stat.ctime;
+            let changed = *self.history.former_ctimes.get(&(ino, ctime)).unwrap_or(&ctime);
+            let is_later = file.made() > asked
+                || self.history.unlinked.get(&ino) > Some(&asked)
+                || changed > asked && !is_forced && !file.is_dir();
+            if only.is_some_and(|only| *only != name) || is_later || self.is_held(ino) {
                 continue;
             }
             if file.is_dir() && (is_live || !is_named(self, ino)) {
                 self.erase_in(at, (ino, None, number), (asked, is_forced));
             }
             if is_live && self.files[&ino].names.is_empty() {
+                self.history.former_ctimes.entry((ino, at.now)).or_insert(changed);
                 self.take_name(at.now, dir, &name);
                 self.settle(at, ino, false).unwrap();
             }

@@ -24,6 +24,10 @@ pub(crate) struct Snapshot {
 pub(crate) struct History {
     pub(crate) snapshots: BTreeMap<u64, Snapshot>,
     pub(crate) erased: BTreeSet<u64>,
+    /// When a client last removed a name of a file, other than one of its own in its grace.
+    pub(crate) unlinked: BTreeMap<u64, Time>,
+    /// The ctime of a file before each one that an erasure gave it.
+    pub(crate) former_ctimes: BTreeMap<(u64, Time), Time>,
     /// The periods of retained directories.
     pub(crate) periods: BTreeMap<u64, u64>,
     /// The age at the last report, and the time of that, in seconds.

@@ -505,6 +505,7 @@ impl Reference {
                 Ok(Response::Removed { kept: None })
             }
             other => {
+                other.inspect(|other| self.note_unlink(*other, at.now));
                 let removed = other.map(|other| self.settle(at, other, keep));
                 if whiteout {
                     self.make(at, (from, name), (FileType::CharDevice, 0, 0), b"")?;

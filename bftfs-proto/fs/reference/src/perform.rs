@@ -282,6 +282,7 @@ impl Reference {
         when(Errno::ENOTDIR, directory && !file.is_dir())?;
         when(Errno::ENOTEMPTY, !file.names.is_empty())?;
         self.may_lose_name(ino, at.now)?;
+        self.note_unlink(ino, at.now);
         self.take_name(at.now, dir.0, name);
         self.settle(at, ino, keep)
     }

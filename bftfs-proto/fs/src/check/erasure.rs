@@ -6,9 +6,10 @@ use bftfs_state::TreeEntry;
 
 use super::Tables;
 use super::view::{View, decoded};
-use crate::attributes::{Ino, ROOT, Time};
+use crate::attributes::{Ino, ROOT};
 use crate::history::erasure::{Tombstone, Walk};
 use crate::history::keys::{self, Past};
+use crate::history::names::Unlinked;
 use crate::layout::{self, Inode, table};
 use crate::level::Levels;
 use crate::operation::HistoryQuestion;
@@ -17,7 +18,7 @@ pub(super) fn read(key: &[u8], entry: TreeEntry<'_>) -> Option<()> {
     match key.get(..2)? {
         keys::TOMBSTONES => keys::file_of(key).and(decoded::<Tombstone>(entry)).map(drop),
         keys::DROPS => keys::file_of(key).filter(|_| entry.is_empty()).map(drop),
-        keys::UNLINKED => keys::file_of(key).and(decoded::<Time>(entry)).map(drop),
+        keys::UNLINKED => keys::file_of(key).and(decoded::<Unlinked>(entry)).map(drop),
         keys::WALKS => {
             let is_sound = keys::depth_of(key)? < 1 << 63
                 && (ROOT.0 + 1..u64::MAX).contains(&decoded::<Walk>(entry)?.directory.0);

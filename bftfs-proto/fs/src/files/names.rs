@@ -292,6 +292,7 @@ impl Writer<'_> {
             return Err(Errno::EISDIR);
         }
         self.check_expired(dentry.ino)?;
+        self.note_unlink(dentry);
         Ok(Response::Removed { kept: self.remove_name(parent, name, dentry, keep) })
     }
 
@@ -303,6 +304,7 @@ impl Writer<'_> {
             _ => return Err(Errno::ENOTEMPTY),
         }
         self.check_expired(dentry.ino)?;
+        self.note_unlink(dentry);
         Ok(Response::Removed { kept: self.remove_name(parent, name, dentry, keep) })
     }
 

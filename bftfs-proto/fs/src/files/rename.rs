@@ -183,6 +183,7 @@ impl Writer<'_> {
             return None;
         }
         self.edit_superblock(|superblock| superblock.used_bytes -= entry_bytes(from.name));
+        self.note_unlink(there);
         self.lose_name(there.ino, to.parent, keep)
     }
 

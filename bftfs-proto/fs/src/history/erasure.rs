@@ -16,13 +16,13 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::holds::{PATH_BYTES_MAX, Place, shortened};
-use super::names::{self, LIVE};
+use super::names::{self, LIVE, Unlinked};
 use super::retention::permit;
 use super::{HistoryChange, keys, past, snapshots};
 use crate::attributes::{FileType, Ino, Time};
 use crate::errno::Errno;
 use crate::files::xattr::{SECURITY, TRUSTED, USER};
-use crate::layout::{self, Dentry, Inode, Slot, table};
+use crate::layout::{self, Dentry, Garbage, Inode, Slot, table};
 use crate::objects;
 use crate::operation::{Operation, Outcome, RELEASES_MAX, Response};
 use crate::state::{Reader, Writer};
@@ -62,9 +62,16 @@ pub(crate) struct Walk {
     slot: (Ino, u64),
 }
 
+impl Scope {
+    /// Whether a time lies after the request. One that is still to come is from before a restore.
+    fn is_later(self, time: Time, now: Time) -> bool {
+        self.asked < time && time <= now
+    }
+}
+
 /// Whether an erasure is under way.
 pub(crate) fn is_erasing(tree: &Tree) -> bool {
-    tree.uncounted(|| tree.range(keys::DROPS, keys::ERASED_COUNT).next().is_some())
+    tree.uncounted(|| tree.range(keys::DROPS, keys::UNLINKED).next().is_some())
 }
 
 pub(super) fn tombstone(tree: &Tree, ino: Ino) -> Option<Tombstone> {
@@ -115,12 +122,16 @@ impl Writer<'_> {
         let reader = self.reader();
         let Place { top, dentry: Dentry { ino: parent, .. }, .. } = reader.place(above)?;
         slash.ok_or(Errno::EISDIR)?;
-        let (_, live) = reader.find(parent, name)?;
+        let (directory, live) = reader.find(parent, name)?;
+        let scope =
+            Scope { top, asked, is_forced, approved: self.now, anchor: parent, until: LIVE };
+        let placed = names::made(self.tree, (parent, &directory), LIVE);
         let mut met: Vec<_> =
             past::versions(self.tree, &layout::dentry_key(parent, name)).collect();
         met.extend(live.map(|dentry| (LIVE, dentry)));
         match asked {
             _ if asked > self.now => return Err(Errno::EINVAL),
+            _ if scope.is_later(placed, self.now) => return Err(Errno::ESTALE),
             _ if met.is_empty() => return Err(Errno::ENOENT),
             _ => permit(!live.is_some_and(|it| reader.is_surely_held(it.ino, top)))?,
         }
@@ -133,8 +144,6 @@ impl Writer<'_> {
         if let Some(answer) = self.ask_and_log(&change, Some(&logged))? {
             return Ok(answer);
         }
-        let scope =
-            Scope { top, asked, is_forced, approved: self.now, anchor: parent, until: LIVE };
         for (number, dentry) in met {
             self.meet(scope, (parent, name), dentry, number);
         }
@@ -142,29 +151,19 @@ impl Writer<'_> {
         Ok(Response::Done)
     }
 
-    /// Goes on with all erasures, within what a sweep has left of the limit of this operation. If
-    /// it has left anything, no garbage waits that could still move to a snapshot.
+    /// Goes on with all erasures, within the limit of this operation.
     pub(crate) fn continue_erasures(&mut self) {
         if !is_erasing(self.tree) {
             return;
         }
         let before = self.removals;
-        while self.may_remove()
-            && let Some((key, _)) = self.tree.prefix(keys::DROPS).next()
-        {
-            self.drop_contents(keys::file_of(key).expect("it is the key of a drop"));
+        if self.drop_all() {
+            self.walk();
         }
-        self.walk();
-        while self.may_remove()
-            && let Some((key, _)) = self.tree.prefix(keys::UNLINKED).next()
-        {
-            let key = key.to_vec();
-            self.removals -= 1;
-            self.tree.remove(&key);
-        }
-        if is_erasing(self.tree) {
+        if self.tree.range(keys::DROPS, keys::ERASED_COUNT).next().is_some() {
             let count: u64 = layout::load(self.tree, keys::ERASED_COUNT).unwrap_or(0);
-            let count = count.saturating_add((before - self.removals) as u64);
+            // If it has done nothing, the sweep gets on with what it waits for.
+            let count = count.saturating_add((before - self.removals).max(1) as u64);
             layout::store(self.tree, keys::ERASED_COUNT, &count);
         } else {
             self.tree.remove(keys::ERASED_COUNT);
@@ -178,14 +177,18 @@ impl Writer<'_> {
                 tree.insert(&keys::drop(ino), Vec::new());
             });
         }
+        self.forget_erased(ino);
     }
 
-    /// Removes a tombstone that no reader can meet any more.
+    /// Removes the records of a file that no snapshot and no mount has any more.
     pub(super) fn forget_erased(&mut self, ino: Ino) {
-        if tombstone(self.tree, ino).is_some() && !is_kept(self.tree, ino) {
-            self.tree.remove(&keys::tombstone(ino));
-            self.tree.remove(&keys::drop(ino));
-        }
+        self.tree.change_uncounted(|tree| {
+            if tree.prefix(&[table::ERASED]).next().is_some() && !is_kept(tree, ino) {
+                for key in [keys::tombstone, keys::drop, keys::unlinked] {
+                    tree.remove(&key(ino));
+                }
+            }
+        });
     }
 
     fn walk(&mut self) {
@@ -229,10 +232,11 @@ impl Writer<'_> {
         else {
             return;
         };
-        // A time that is still to come is from before a restore.
         let (scope, now) = (Scope { until, ..scope }, self.now);
-        let is_later = |time| scope.asked < time && time <= now;
-        if is_later(names::made(self.tree, (ino, &inode), until)) {
+        let changed = names::changed(self.tree, (ino, &inode));
+        if scope.is_later(names::made(self.tree, (ino, &inode), until), now)
+            || scope.is_later(changed, now) && !scope.is_forced && !inode.is_directory()
+        {
             return;
         }
         if kind == FileType::Directory {
@@ -248,17 +252,15 @@ impl Writer<'_> {
                     &Walk { scope, directory: ino, after: 0, end, slot },
                 );
             }
-        } else if number == LIVE {
-            let is_changed = is_later(inode.ctime)
-                && layout::load(self.tree, &keys::unlinked(ino)) != Some(inode.ctime);
-            if (scope.is_forced || !is_changed) && !self.reader().is_surely_held(ino, scope.top) {
-                self.remove_name(parent, name, dentry, false);
-                if inode.nlink > 1 {
-                    layout::store(self.tree, &keys::unlinked(ino), &now);
-                }
-                self.mark(ino, scope);
+        } else if number != LIVE {
+            self.mark(ino, scope);
+        } else if !self.reader().is_surely_held(ino, scope.top) {
+            if inode.nlink > 1 {
+                let unlinked = Unlinked::of(self.tree, ino);
+                let unlinked = Unlinked { by_erasure: now, changed, ..unlinked };
+                layout::store(self.tree, &keys::unlinked(ino), &unlinked);
             }
-        } else if scope.is_forced || inode.nlink <= 1 {
+            self.remove_name(parent, name, dentry, false);
             self.mark(ino, scope);
         }
     }
@@ -295,17 +297,32 @@ impl Writer<'_> {
         is_due
     }
 
-    /// Drops all past contents of a file that this operation may. ACLs stay: they guard the names.
-    fn drop_contents(&mut self, ino: Ino) {
+    /// Returns whether no contents are left to drop.
+    fn drop_all(&mut self) -> bool {
+        while let Some((key, _)) = self.tree.prefix(keys::DROPS).next() {
+            let ino = keys::file_of(key).expect("it is the key of a drop");
+            if !self.may_remove() || !self.drop_contents(ino) {
+                return false;
+            }
+            self.removals = self.removals.saturating_sub(1);
+            self.tree.remove(&keys::drop(ino));
+        }
+        true
+    }
+
+    /// Drops the past contents of a file, unless it has to leave some for later. ACLs stay: they
+    /// guard the names.
+    fn drop_contents(&mut self, ino: Ino) -> bool {
         let inodes = past::versions::<Inode>(self.tree, &layout::inode_key(ino));
         let forks: BTreeSet<_> = inodes.map(|(_, inode)| inode.fork).collect();
+        // The sweep would move these to a snapshot afterwards.
+        let mut garbage = forks.iter().copied().map(Garbage::Fork).chain([Garbage::Xattrs(ino)]);
+        if garbage.any(|it| self.tree.contains(&it.key())) {
+            return false;
+        }
         let blocks = forks.into_iter().map(|fork| layout::one(table::BLOCK, fork).to_vec());
         let attributes = [USER, TRUSTED, SECURITY].map(|space| layout::xattr_key(ino, space));
         let target = layout::target_key(ino).to_vec();
-        if blocks.chain(attributes).chain([target]).all(|prefix| self.drop_past(&prefix)) {
-            self.removals = self.removals.saturating_sub(1);
-            self.tree.remove(&keys::drop(ino));
-            self.forget_erased(ino);
-        }
+        blocks.chain(attributes).chain([target]).all(|prefix| self.drop_past(&prefix))
     }
 }

@@ -25,8 +25,8 @@
 //! erased     42 0 ino                 Tombstone: snapshots no longer have its contents
 //!            42 1 ino                 empty: its past contents are still to be dropped
 //!            42 2 !depth              Walk: a directory that an erasure goes through
-//!            42 3 ino                 the ctime that an erasure gave a file with further names
-//!            42 4                     how much the erasures that are under way have done
+//!            42 3                     how much the erasures that are under way have done
+//!            42 4 ino                 Unlinked: when it last lost a name
 //! ```
 //! Names have no NUL, so past records sort like their keys.
 
@@ -49,8 +49,8 @@ pub(crate) const GATHERING: &[u8] = &[table::SHORT_DISKS, 0];
 pub(crate) const TOMBSTONES: &[u8] = &[table::ERASED, 0];
 pub(crate) const DROPS: &[u8] = &[table::ERASED, 1];
 pub(crate) const WALKS: &[u8] = &[table::ERASED, 2];
-pub(crate) const UNLINKED: &[u8] = &[table::ERASED, 3];
-pub(crate) const ERASED_COUNT: &[u8] = &[table::ERASED, 4];
+pub(crate) const ERASED_COUNT: &[u8] = &[table::ERASED, 3];
+pub(crate) const UNLINKED: &[u8] = &[table::ERASED, 4];
 
 pub(crate) fn snapshot(number: u64) -> Vec<u8> {
     [SNAPSHOTS, &(!number).to_be_bytes()].concat()

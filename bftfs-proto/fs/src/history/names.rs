@@ -12,10 +12,11 @@ use super::authors::LastRun;
 use super::erasure::tombstone;
 use super::keys::{self, Past};
 use super::{AuthorRun, NameVersion, history, past};
-use crate::attributes::{Ino, Time};
-use crate::layout::{self, Inode, Slot, slot_key, table};
+use crate::attributes::{FileType, Ino, Time};
+use crate::layout::{self, Dentry, Inode, Slot, slot_key, table};
+use crate::level::{Feature, has};
 use crate::operation::{OPERATION_STEPS_MAX, Response};
-use crate::state::Reader;
+use crate::state::{Reader, Writer};
 
 /// In place of the number of a snapshot: the live files.
 pub(super) const LIVE: u64 = Span::LIVE;
@@ -92,13 +93,51 @@ pub(super) fn inode_at(tree: &Tree, ino: Ino, number: u64) -> Option<Inode> {
     past::entry(tree, &layout::inode_key(ino), number).map(layout::decode)
 }
 
-/// When such a file was made, or last rewritten, renamed or linked within its grace.
+/// When a retained file last lost a name, for as long as a snapshot or a mount has the file.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Unlinked {
+    pub(super) by_client: Time,
+    pub(super) by_erasure: Time,
+    /// When it had last changed before that erasure.
+    pub(super) changed: Time,
+}
+
+impl Unlinked {
+    pub(super) fn of(tree: &Tree, ino: Ino) -> Self {
+        layout::load(tree, &keys::unlinked(ino)).unwrap_or_default()
+    }
+}
+
+impl Writer<'_> {
+    /// A client is about to remove a name, which administrators may have seen when they asked for
+    /// an erasure. A file in its grace has only that client's bytes, but a directory may have had
+    /// links to the files of others.
+    pub(crate) fn note_unlink(&mut self, Dentry { ino, kind, .. }: Dentry) {
+        let (reader, by_client) = (self.reader(), self.now);
+        if reader.retained(ino).is_some()
+            && has(self.tree, Feature::RemovedNames)
+            && (kind == FileType::Directory || !reader.is_in_grace(ino))
+        {
+            let unlinked = Unlinked { by_client, ..Unlinked::of(self.tree, ino) };
+            layout::store(self.tree, &keys::unlinked(ino), &unlinked);
+        }
+    }
+}
+
+/// See [`NameVersion::changed`].
+pub(super) fn changed(tree: &Tree, (ino, inode): (Ino, &Inode)) -> Time {
+    let Unlinked { by_erasure, changed, .. } = Unlinked::of(tree, ino);
+    if inode.ctime == by_erasure { changed } else { inode.ctime }
+}
+
+/// See [`NameVersion::made`], for a file in the snapshot with this number.
 pub(super) fn made(tree: &Tree, (ino, inode): (Ino, &Inode), number: u64) -> Time {
     let entry = |key: &[u8]| past::entry(tree, key, number);
     let first = entry(&keys::run(ino, 0)).map(layout::decode).and_then(|it: LastRun| {
         if it.earlier == 0 { Some(it.run) } else { entry(&keys::run(ino, 1)).map(layout::decode) }
     });
-    first.filter(|it: &AuthorRun| it.is_made).map_or(inode.btime, |it| it.time)
+    let made = first.filter(|it: &AuthorRun| it.is_made).map_or(inode.btime, |it| it.time);
+    made.max(Unlinked::of(tree, ino).by_client)
 }
 
 impl Reader<'_> {
@@ -133,7 +172,7 @@ impl Reader<'_> {
                 kind,
                 born: inode.btime,
                 made: made(tree, (ino, &inode), seen),
-                changed: inode.ctime,
+                changed: changed(tree, (ino, &inode)),
                 links: links(tree, ino),
                 is_erased: tombstone(tree, ino).is_some(),
             });

@@ -128,15 +128,15 @@ pub enum HistoryChange {
     },
     /// Begins to remove the names at and below a path, except held ones. Each file that has or had
     /// such a name, and then has none, loses its contents in all snapshots. EPERM if the path
-    /// itself is held, and EISDIR if it is the retained directory.
+    /// itself is held, EISDIR if it is the retained directory, and ESTALE if its parent was made or
+    /// moved after the request.
     EraseAll {
         /// See [`HistoryQuestion::Find`]. Only snapshots need have its last name, or ENOENT.
         path: Bytes,
         /// An agreed time that has passed, or EINVAL. A file stays if its [`NameVersion::made`] is
         /// later.
         asked: Time,
-        /// Otherwise a file also stays if it has changed at all since then, and a former name does
-        /// not count if its file had others. So no client can remove those others in time.
+        /// Otherwise a file also stays if its [`NameVersion::changed`] is later.
         is_forced: bool,
     },
 }
@@ -247,9 +247,10 @@ pub struct NameVersion {
     pub kind: FileType,
     /// When the file was made.
     pub born: Time,
-    /// The same, or when it was last rewritten, renamed or linked within its grace.
+    /// The same, or when it was last rewritten, renamed or linked within its grace, or when a
+    /// client last removed one of its names. That does not count for a file in its grace.
     pub made: Time,
-    /// Its ctime.
+    /// Its ctime, apart from what erasures have done.
     pub changed: Time,
     /// The number of names that the file has now.
     pub links: u32,

@@ -51,8 +51,7 @@ pub(super) struct Erase {
 type Reason = (&'static str, &'static str);
 const LINKED: Reason = ("linked", "it has another name, so erase that too");
 const HELD: Reason = ("held", "a hold covers it");
-const LATER: Reason = ("later", "it was made or changed after the request, so ask again");
-const MISSED: Reason = ("missed", "it had another name or a hold, so ask again with --force");
+const LATER: Reason = ("later", "it was made, changed or removed after the request, so ask again");
 const EARLIER: Reason = ("earlier", "snapshots have it in a former directory, so erase that");
 
 fn some_of(all: &[String], separator: &str) -> String {
@@ -68,6 +67,8 @@ struct Plan {
     snapshots: Vec<String>,
     /// The other paths of those files in snapshots.
     shared: Vec<String>,
+    /// The live names elsewhere of the files that stay for that reason.
+    links: BTreeMap<Ino, Vec<String>>,
     /// What approvers should know.
     warnings: Vec<String>,
 }
@@ -98,7 +99,8 @@ impl Plan {
             &Vec::from_iter(confined),
             " ",
         );
-        let others = Vec::from_iter(survey.links(&linked)?.into_iter().map(|it| it.1));
+        let links = survey.links(&linked)?;
+        let others = Vec::from_iter(links.values().flatten().cloned());
         warn("files keep their contents, as they have these names too", &others, ", ");
         let shared = survey.shared(&files)?;
         warn("it also erases what snapshots have under these paths", &shared, ", ");
@@ -108,7 +110,7 @@ impl Plan {
         );
         warn(&what, &snapshots, " ");
         survey.finish();
-        Ok(Self { files: count, snapshots, shared, warnings })
+        Ok(Self { files: count, snapshots, shared, links, warnings })
     }
 }
 
@@ -134,6 +136,10 @@ pub(super) fn approve(
 
 /// Joins the request of another administrator for this path, if one waits.
 pub(super) fn erase(session: &Session, options: &Erase, as_json: bool) -> anyhow::Result<()> {
+    // An interrupted command would otherwise ask anew for what is still being erased.
+    if !options.dry_run {
+        wait(session)?;
+    }
     for other in session.requests()?.waiting.iter().filter(|it| it.administrator != session.id) {
         if let Operation::ChangeHistory(HistoryChange::EraseAll { path, asked, is_forced }) =
             &other.change
@@ -161,7 +167,7 @@ fn run(session: &Session, options: &Erase, asked: Time, as_json: bool) -> anyhow
     }
     let plan = Plan::of(session, &mut before, asked)?;
     plan.warnings.iter().for_each(|line| eprintln!("warning: {line}"));
-    let Plan { files, snapshots, shared, .. } = plan;
+    let Plan { files, snapshots, shared, .. } = &plan;
     if options.dry_run {
         let plan = json!({ "files": files, "snapshots": snapshots, "other_paths": shared });
         println!("{}", if as_json { plan.to_string() } else { format!("files to erase: {files}") });
@@ -186,7 +192,7 @@ fn run(session: &Session, options: &Erase, asked: Time, as_json: bool) -> anyhow
     }
     let check = || {
         wait(session)?;
-        report(session, (path, asked), &before, (files, &snapshots), as_json)
+        report(session, (path, asked), &before, &plan, as_json)
     };
     let kept = check().context("the replicas go on erasing: repeat this to learn what is left")?;
     ensure!(kept == 0, "not all of {quoted} is erased: see above");
@@ -214,13 +220,12 @@ fn kept(
 ) -> anyhow::Result<BTreeMap<Ino, (Vec<u8>, Reason)>> {
     let (named, mut kept) = (before.named()?, BTreeMap::new());
     let (live, past): (Vec<_>, Vec<_>) = after.names.iter().partition(|it| is_live(it));
-    let reason = |time, other| if time > asked { LATER } else { other };
-    let live_ones = live.iter().map(|it| (after, *it, reason(it.changed, HELD)));
+    let reason = |it: &NameVersion| if it.made.max(it.changed) > asked { LATER } else { HELD };
+    let live_ones = live.iter().map(|it| (after, *it, reason(it)));
     let linked =
         before.names.iter().filter(|it| named.contains(&it.ino)).map(|it| (before, it, LINKED));
     let past = past.into_iter().filter(|it| !it.is_erased);
-    let past =
-        past.map(|it| (after, it, if it.links > 0 { LINKED } else { reason(it.made, MISSED) }));
+    let past = past.map(|it| (after, it, if it.links > 0 { LINKED } else { reason(it) }));
     for (survey, name, reason) in live_ones.chain(linked).chain(past) {
         kept.entry(name.ino).or_insert_with(|| (survey.path_of(name), reason));
     }
@@ -248,19 +253,14 @@ fn report(
     session: &Session,
     (path, asked): (&Bytes, Time),
     before: &Survey<'_>,
-    (files, lost): (usize, &[String]),
+    Plan { files, snapshots: lost, links, .. }: &Plan,
     as_json: bool,
 ) -> anyhow::Result<usize> {
-    let (history, mut after) = (session.history()?, Survey::of(session, path, u64::MAX)?);
+    let (history, after) = (session.history()?, Survey::of(session, path, u64::MAX)?);
     let mut kept = kept((before, &after), asked)?;
     for ino in earlier(session, &history, path, &after)? {
         kept.entry(ino).or_insert_with(|| (path.to_vec(), EARLIER));
     }
-    let counts = before.linked();
-    let linked = kept.iter().filter(|(_, it)| it.1 == LINKED);
-    let linked = linked.map(|(ino, _)| (*ino, counts.get(ino).map_or(1, |it| *it))).collect();
-    let mut others = BTreeMap::<_, Vec<_>>::new();
-    after.links(&linked)?.into_iter().for_each(|(ino, it)| others.entry(ino).or_default().push(it));
     after.finish();
     if as_json {
         let kept = kept.iter().map(|(ino, (path, (reason, _)))| {
@@ -275,7 +275,7 @@ fn report(
     }
     eprintln!("the replicas keep the bytes until `bftfs-node purge` has run beside each");
     for (ino, (path, (_, why))) in &kept {
-        let others = others.get(ino).map(|it| format!(": {}", some_of(it, ", ")));
+        let others = links.get(ino).map(|it| format!(": {}", some_of(it, ", ")));
         println!("kept: {}: {why}{}", quoted_path(path), others.unwrap_or_default());
     }
     if kept.is_empty() {

@@ -235,6 +235,10 @@ pub(crate) fn refused_path(path: &[u8], errno: Errno) -> String {
         Errno::ENODATA => format!("{path} has no hold of its own: {SEE_RETAINED}"),
         Errno::EPERM => format!("a hold covers {path}: release that first; {SEE_RETAINED}"),
         Errno::EISDIR => format!("{path} is a retained directory: give it the period 0, and rmdir"),
+        Errno::ESTALE => format!(
+            "the directory of {path} was made or moved after the request: withdraw that, and ask \
+             again"
+        ),
         Errno::ERANGE => format!("there can be {HOLDS_MAX} holds: hold a directory above several"),
         _ => format!("cannot use {path}: {errno}"),
     }

@@ -3,7 +3,8 @@
 use bftfs_fs::history::{ERASED_AT, HistoryQuestion, RETENTION_XATTR, RemovedSearch};
 use bftfs_fs::internals::table;
 use bftfs_fs::{
-    Errno, Ino, Operation, ROOT, RenameMode, Response, Rule, Sought, Touch, check, removed_files,
+    Errno, GarbageRounds, Ino, Operation, ROOT, RenameMode, Response, Rule, Sought, Touch, check,
+    removed_files,
 };
 use bftfs_proto::types::Wall;
 
@@ -17,6 +18,10 @@ impl Host {
         let ino = self.ino(create(parent, name, 0o644));
         self.must(write(ino, 0, "private"));
         ino
+    }
+
+    fn all(&mut self, operations: impl IntoIterator<Item = Operation>) {
+        operations.into_iter().for_each(|it| self.must(it));
     }
 
     fn readable<const N: usize>(&self, snapshot: u64, files: [Ino; N]) -> [bool; N] {
@@ -159,11 +164,7 @@ fn no_client_brings_the_past_of_another_s_file_under_an_erasure() {
     let [junk, case] = ["junk", "case"].map(|name| host.ino(mkdir(top, name, 0o777)));
     let upload = host.ino(mkdir(junk, "upload", 0o777));
     let inner = host.ino(mkdir(upload, "inner", 0o777));
-    let [own, live, former] =
-        [(inner, "own"), (case, "live"), (case, "former")].map(|(it, name)| host.file(it, name));
-    [link(live, junk, "live"), link(former, junk, "former")]
-        .into_iter()
-        .for_each(|it| host.must(it));
+    let own = host.file(inner, "own");
     host.take();
     // The directory gets other files after it has left.
     host.must(rename((junk, "upload"), (case, "upload"), RenameMode::Replace));
@@ -175,20 +176,121 @@ fn no_client_brings_the_past_of_another_s_file_under_an_erasure() {
         rmdir(upload, "inner"),
         unlink(upload, "theirs"),
         rmdir(case, "upload"),
-        unlink(junk, "former"),
     ];
     removals.into_iter().for_each(|it| host.must(it));
-    // The other names go after the administrators have seen them.
-    let erasure = erase_all("a/junk", host.now());
-    ["live", "former"].into_iter().for_each(|it| host.must(unlink(case, it)));
-    host.order_as(ADMIN, &erasure);
-    host.finish_erasures();
-    assert_eq!(
-        host.readable(snapshot, [own, near, deep, live, former]),
-        [false, true, true, true, true]
-    );
     host.order_as(ADMIN, &erase_by_force("a/junk", host.now()));
-    assert_eq!(host.readable(snapshot, [near, deep, live, former]), [true, true, false, false]);
+    host.finish_erasures();
+    assert_eq!(host.readable(snapshot, [own, near, deep]), [false, true, true]);
+}
+
+/// The administrators have seen each file with a name elsewhere, or in a directory that has one.
+#[test]
+fn a_file_stays_if_another_client_removes_a_name_after_the_request() {
+    for erase in [erase_all, erase_by_force] {
+        let mut host = host();
+        host.order_as(ADMIN, &retain_with(0, false, HOUR));
+        let top = host.ino(lookup(ROOT, "a"));
+        let names = ["live", "former", "lodger", "moved", "replaced"];
+        let files @ [live, former, lodger, moved, replaced] = names.map(|it| host.file(top, it));
+        let snapshot = host.take();
+        host.client = GUEST;
+        let [junk, _] = ["junk", "spare"].map(|name| host.ino(mkdir(top, name, 0o777)));
+        let [one, two] = ["one", "two"].map(|name| host.ino(mkdir(junk, name, 0o777)));
+        host.all([link(live, junk, "live"), link(former, junk, "former")]);
+        host.all([link(lodger, junk, "f"), link(moved, one, "f"), link(replaced, two, "f")]);
+        host.all(["lodger", "moved", "replaced"].map(|it| unlink(top, it)));
+        host.take();
+        host.all([link(lodger, top, "lodger"), unlink(junk, "former")]);
+        host.all([junk, one, two].map(|it| unlink(it, "f")));
+        host.all(["one", "two"].map(|it| rename((junk, it), (top, it), RenameMode::Replace)));
+
+        let erasure = erase("a/junk", host.now());
+        host.all(["live", "former", "lodger"].map(|it| unlink(top, it)));
+        host.all([rmdir(top, "one"), rename((top, "spare"), (top, "two"), RenameMode::Replace)]);
+        host.order_as(ADMIN, &erasure);
+        host.finish_erasures();
+        assert_eq!(host.readable(snapshot, files), [true; 5]);
+        host.erase("a/junk");
+        assert_eq!(host.readable(snapshot, files), [false; 5], "a new request covers them");
+        host.order_as(ADMIN, &remove(&host.snapshots()));
+        assert!(!host.has_keys(ERASED));
+    }
+}
+
+#[test]
+fn no_directory_takes_the_place_of_the_parent_after_the_request() {
+    let mut host = host();
+    host.order_as(ADMIN, &retain_with(0, false, HOUR));
+    let top = host.ino(lookup(ROOT, "a"));
+    let (evidence, snapshot) = (host.file(top, "evidence"), host.take());
+    host.client = GUEST;
+    let [shown, hidden] = ["shown", "hidden"].map(|name| host.ino(mkdir(top, name, 0o777)));
+    host.file(shown, "junk");
+    host.all([link(evidence, hidden, "junk"), unlink(top, "evidence")]);
+    host.take();
+    host.must(unlink(hidden, "junk"));
+    let erasure = erase_all("a/shown/junk", host.now());
+    host.must(rename((top, "shown"), (top, "hidden"), RenameMode::Exchange));
+    assert_eq!(host.by(ADMIN, erasure), Err(Errno::ESTALE));
+    assert_eq!(host.readable(snapshot, [evidence]), [true]);
+}
+
+#[test]
+fn the_erasure_of_one_name_is_no_change_for_that_of_another_and_hides_none() {
+    for grows in [false, true] {
+        let mut host = host();
+        let top = host.retain("a");
+        let ino = host.file(top, "one");
+        host.must(link(ino, top, "two"));
+        let (snapshot, asked) = (host.take(), host.now());
+        host.all(grows.then(|| write(ino, 7, "more")));
+        for erasure in [erase_by_force("a/one", asked), erase_all("a/two", asked)] {
+            host.order_as(ADMIN, &erasure);
+            host.finish_erasures();
+        }
+        assert_eq!(host.readable(snapshot, [ino]), [grows]);
+    }
+}
+
+#[test]
+fn it_waits_only_for_the_garbage_of_its_own_files_and_counts_that_as_progress() {
+    let mut host = unchecked();
+    let top = host.retain_with(false, HOUR);
+    host.file(top, "small");
+    for (parent, name) in [(top, "large"), (ROOT, "other")] {
+        host.large_file(parent, name, 4000);
+    }
+    host.take();
+    host.must(unlink(ROOT, "other"));
+    host.erase("a/small");
+    assert!(host.has_keys(REMOVED_FORKS));
+    host.order_as(ADMIN, &erase_all("a/large", host.now()));
+    let report = || host.erasure_progress().inspect(|_| host.order_as(replica(0), &REPORT));
+    let progress = Vec::from_iter(std::iter::from_fn(report));
+    assert!(progress.is_sorted_by(|a, b| a < b), "{progress:?}");
+    host.sweep();
+    assert_eq!(check(&host.tree), []);
+}
+
+/// `purge` waits for these rounds.
+#[test]
+fn a_round_of_garbage_ends_with_its_own_although_more_keeps_coming() {
+    let (mut host, mut rounds) = (unchecked(), GarbageRounds::default());
+    assert_eq!(rounds.look(&host.tree), None);
+    let remove = |host: &mut Host, blocks| {
+        let ino = host.large_file(ROOT, "f", blocks);
+        host.must(unlink(ROOT, "f"));
+        [&[table::BLOCK][..], &ino.0.to_be_bytes()].concat()
+    };
+    let old = remove(&mut host, 4000);
+    let first = rounds.look(&host.tree);
+    while host.has_keys(&old) {
+        assert_eq!(rounds.look(&host.tree), first);
+        remove(&mut host, 2000);
+    }
+    assert!(rounds.look(&host.tree) > first && host.has_keys(GARBAGE));
+    host.sweep();
+    assert_eq!(rounds.look(&host.tree), None);
 }
 
 #[test]

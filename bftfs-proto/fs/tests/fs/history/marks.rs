@@ -203,7 +203,9 @@ impl Story {
         (0..self.rng.usize(..20)).for_each(|_| self.disturb());
         self.host.finish_erasures();
         [MAKER, OTHER].into_iter().for_each(|it| self.host.close(it));
-        while bftfs_fs::removed_files(&self.host.tree) != (vec![], false) {
+        while bftfs_fs::removed_files(&self.host.tree) != (vec![], false)
+            || self.host.has_keys(GARBAGE)
+        {
             self.host.order_as(replica(0), &REPORT);
         }
         assert_eq!(check(&self.host.tree), []);

@@ -172,15 +172,16 @@ impl Host {
         self.finish_erasures()
     }
 
-    pub(super) fn is_erasing(&mut self) -> bool {
+    pub(super) fn erasure_progress(&mut self) -> Option<u64> {
         let question = Operation::AskHistory(HistoryQuestion::Erasure { files: Vec::new() });
         let answer = self.by(ADMIN, question);
         let Ok(Response::Erasure { progress, .. }) = answer else { panic!("{answer:?}") };
-        progress.is_some()
+        progress
     }
 
     pub(super) fn finish_erasures(&mut self) -> usize {
-        let mut goes_on = || self.is_erasing() && self.by(replica(0), REPORT).is_ok();
+        let mut goes_on =
+            || self.erasure_progress().is_some() && self.by(replica(0), REPORT).is_ok();
         (0..10_000).position(|_| !goes_on()).expect("erasures end")
     }
 

@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use bftfs_fs::history::{History, HistoryChange, HistoryQuestion, NameVersion};
-use bftfs_fs::{Errno, FileType, Ino, Operation, RELEASES_MAX, Response};
+use bftfs_fs::{Errno, FileType, Ino, Operation, RELEASES_MAX, Response, Time};
 use bftfs_node_server::history::quoted_path;
 use bytes::Bytes;
 use indicatif::ProgressBar;
 
 use crate::tools::admin::commands::retention::found;
-use crate::tools::admin::connection::Session;
 use crate::tools::admin::connection::past::{UNEXPECTED, directory};
+use crate::tools::admin::connection::{NO_ADMINISTRATOR, Session, TOO_EARLY};
 use crate::tools::admin::wording::history::refused_path;
 use crate::tools::progress::progress_names;
 
@@ -65,8 +65,10 @@ pub(super) fn snapshots<'a>(
 /// How far erasures have come if any is under way, and those of some files that have a name.
 pub(super) fn ask(session: &Session, files: &[Ino]) -> anyhow::Result<(Option<u64>, Vec<Ino>)> {
     let question = HistoryQuestion::Erasure { files: files.into() };
-    match session.send(Operation::AskHistory(question))?? {
-        Response::Erasure { progress, named } => Ok((progress, named)),
+    match session.send(Operation::AskHistory(question))? {
+        Ok(Response::Erasure { progress, named }) => Ok((progress, named)),
+        Err(Errno::EOPNOTSUPP) => bail!(TOO_EARLY),
+        Err(Errno::EPERM) => bail!(NO_ADMINISTRATOR),
         _ => bail!(UNEXPECTED),
     }
 }
@@ -98,14 +100,16 @@ impl<'a> Survey<'a> {
             directories,
             places,
         };
-        let (name, mut left) = (Some(survey.name.clone()), vec![(parent, None)]);
+        let (name, mut left) = (Some(survey.name.clone()), vec![(parent, None, Time::default())]);
         // A removed directory counts with the names that it had while it was here.
         let mut entered = BTreeMap::new();
-        while let Some((directory, until)) = left.pop() {
+        while let Some((directory, until, made)) = left.pop() {
             let is_wanted = |it: &NameVersion| {
                 directory != parent || it.name == name || it.links == 0 && !it.is_erased
             };
             for it in survey.list((directory, directory, until), true, usize::MAX, is_wanted)? {
+                // The walk does not enter a directory that is later than the request.
+                let it = NameVersion { made: it.made.max(made), ..it };
                 if directory == parent && it.name != name {
                     survey.beside.extend(is_file(&it).then_some(it));
                     continue;
@@ -115,7 +119,7 @@ impl<'a> Survey<'a> {
                 if is_entered && entered.get(&it.ino) < Some(&last) {
                     entered.insert(it.ino, last);
                     survey.directories.insert(it.ino, survey.path_of(&it));
-                    left.push((it.ino, it.last_snapshot));
+                    left.push((it.ino, it.last_snapshot, it.made));
                 }
                 if survey.places.insert((directory, it.cookie)) {
                     survey.names.push(it);
@@ -187,12 +191,16 @@ impl<'a> Survey<'a> {
     pub(super) fn links(
         &mut self,
         files: &BTreeMap<Ino, u32>,
-    ) -> anyhow::Result<Vec<(Ino, String)>> {
+    ) -> anyhow::Result<BTreeMap<Ino, Vec<String>>> {
         let (all, enough) =
             ((self.top, Ino(u64::MAX), None), files.values().map(|it| *it as usize).sum());
         let names =
             self.list(all, true, enough, |it| is_live(it) && files.contains_key(&it.ino))?;
-        self.outside(names)
+        let mut links = BTreeMap::<_, Vec<_>>::new();
+        for (ino, path) in self.outside(names)? {
+            links.entry(ino).or_default().push(path);
+        }
+        Ok(links)
     }
 
     /// The quoted paths elsewhere under which snapshots have these files, except those that
