@@ -742,7 +742,7 @@ pub enum Operation {
     },
     /// Gives this session the locks of a file that its client's expired sessions held, unless
     /// anybody has asked for a conflicting one. Returns [`Response::Locked`], with whether this
-    /// session has any now. So it can be repeated.
+    /// session has any now. So it can be repeated. ENOENT if the file has ceased to exist instead.
     ReclaimLocks {
         /// The file.
         ino: Ino,

@@ -54,6 +54,8 @@ pub(super) struct Reclaim {
     sessions: Vec<SessionId>,
     /// All that is reclaimed, and whether the replicas have given it back.
     targets: BTreeMap<Target, Option<bool>>,
+    /// Files that have ceased to exist before anybody else had their locks. These stay for good.
+    gone: BTreeSet<Target>,
     /// The reclaims under way, by their numbers.
     asked: BTreeMap<u64, Target>,
     count: u64,
@@ -108,7 +110,8 @@ impl Reclaim {
     }
 
     /// A session has ended. Without `targets` nothing is reclaimed, and the outcome is at hand.
-    pub(super) fn begin(&mut self, now: Mono, session: SessionId, targets: BTreeSet<Target>) {
+    pub(super) fn begin(&mut self, now: Mono, session: SessionId, mut targets: BTreeSet<Target>) {
+        self.gone.retain(|target| targets.remove(target));
         let asked = core::mem::take(&mut self.asked).into_keys();
         self.outputs.extend(asked.map(FileOutput::Withdraw));
         if !targets.is_empty() {
@@ -167,6 +170,10 @@ impl Reclaim {
             Ok(Ok(Err(Errno::EBUSY)))
             | Err(Failure::Deadline | Failure::ResultLost | Failure::TooManySessions) => None,
             Ok(Ok(Ok(Response::Locked { any }))) => Some(any),
+            Ok(Ok(Err(Errno::ENOENT))) => {
+                self.gone.insert(target);
+                Some(true)
+            }
             _ => Some(false),
         };
         self.targets.insert(target, is_back);
@@ -188,6 +195,7 @@ impl Reclaim {
     /// What was given back and what was not, once all is known. [`Self::release`] has to follow.
     pub(super) fn outcome(&self) -> Option<BTreeMap<Target, bool>> {
         let all = self.targets.iter().map(|(target, is_back)| Some((*target, (*is_back)?)));
+        let all = all.chain(self.gone.iter().map(|target| Some((*target, true))));
         let is_known = !self.sessions.is_empty() && self.asked.is_empty();
         is_known.then(|| all.collect())?
     }

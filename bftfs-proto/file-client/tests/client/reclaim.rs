@@ -9,7 +9,9 @@ use bftfs_proto::client::Failure;
 
 use crate::custody::ask;
 use crate::locks::locked;
-use crate::rig::calls::{DONE, EAGAIN, EIO, File, TIMED_OUT, attributes, byte, plain, shared};
+use crate::rig::calls::{
+    DONE, EAGAIN, EIO, File, TIMED_OUT, attributes, byte, plain, shared, unlink,
+};
 use crate::rig::{Rig, SECOND, kind};
 
 /// The session of the first client expires, and it is still away.
@@ -205,6 +207,21 @@ fn the_user_of_a_lost_exclusive_lock_changes_nothing_until_it_would_have_ended()
         end(&mut rig, file);
         assert_eq!(make(&mut rig, 0, "c"), None);
     }
+}
+
+#[test]
+fn a_lock_of_a_file_without_a_name_stops_nobody() {
+    let mut rig = Rig::new();
+    let file = rig.create(0, ROOT, "a");
+    assert_eq!(rig.call(0, file.lock(1)), DONE);
+    rig.call(0, unlink("a")).unwrap();
+    for name in ["b", "c"] {
+        leave(&mut rig);
+        rig.resume();
+        assert!(!rig.exists(file.ino));
+        rig.call(0, plain(mkdir(name))).expect("nobody else can have had the lock");
+    }
+    assert_eq!(rig.mounts[0].notices, []);
 }
 
 #[test]

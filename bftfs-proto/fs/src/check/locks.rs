@@ -10,6 +10,7 @@ use super::{Tables, View, record};
 use crate::attributes::{FileType, Ino};
 use crate::layout::{self, FILE_BYTES_MAX, table};
 use crate::sessions::locks::custody::Custody;
+use crate::sessions::locks::expired::FILE_IS_GONE;
 use crate::sessions::locks::{Claim, FileLocks, Record as _, SessionLocks};
 
 impl FileLocks {
@@ -47,9 +48,9 @@ impl Tables {
     /// No record of an expired session conflicts with a lock that is held, or lacks its index.
     pub(super) fn read_expired(&mut self, key: &[u8], bytes: &[u8]) -> Option<()> {
         if let Some((session, ino)) = layout::split_two(key) {
-            let is_index = key[0] == table::EXPIRED_SESSION && bytes.is_empty();
-            return (is_index && self.expired.remove(&(SessionId(session), Ino(ino))))
-                .then_some(());
+            let has_record = self.expired.remove(&(SessionId(session), Ino(ino)));
+            let is_sound = if has_record { bytes.is_empty() } else { bytes == FILE_IS_GONE };
+            return (key[0] == table::EXPIRED_SESSION && is_sound).then_some(());
         }
         let ino = Ino(layout::number_of(key)?);
         let is_void = match key[0] {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bftfs_fs::internals::table;
-use bftfs_fs::{Ino, Lock, LockClass, LockKind, Operation, ROOT, Response, check};
+use bftfs_fs::{Errno, Ino, Lock, LockClass, LockKind, Operation, ROOT, Response, check};
 use bftfs_proto::service::Service as _;
 use bftfs_proto::types::{ClientId, SessionId};
 
@@ -78,11 +78,10 @@ fn locks_come_back_exactly_if_no_conflicting_one_was_taken() {
 
 #[test]
 fn only_their_client_gets_them_and_only_while_the_record_lasts() {
-    let ends: [fn(&mut Host); 4] = [
+    let ends: [fn(&mut Host); 3] = [
         |host| host.client = GUEST,
         |host| host.service.session_forgotten(&mut host.tree, SessionId(1)),
         Host::begin_anew,
-        |host| drop(host.order(Operation::Unlink { parent: ROOT, name: "f".into(), keep: false })),
     ];
     for (number, end) in ends.into_iter().enumerate() {
         let mut host = Host::new();
@@ -92,6 +91,28 @@ fn only_their_client_gets_them_and_only_while_the_record_lasts() {
         host.session = SessionId(2);
         end(&mut host);
         assert!(!reclaim(&mut host, ino, 1), "{number}");
+    }
+}
+
+#[test]
+fn the_record_of_a_file_that_is_gone_tells_whether_anybody_had_its_lock() {
+    for is_contested in [false, true] {
+        let mut host = Host::new();
+        let ino = host.make(create(ROOT, "f", 0o666)).ino;
+        assert!(set(&mut host, ino, 0, LockKind::Write));
+        host.expire(OWN, SessionId(1));
+        host.session = SessionId(2);
+        assert!(set(&mut host, ino, u64::from(!is_contested), LockKind::Write));
+        host.order(Operation::Unlink { parent: ROOT, name: "f".into(), keep: false }).unwrap();
+        let expected =
+            if is_contested { Ok(Response::Locked { any: false }) } else { Err(Errno::ENOENT) };
+        for _ in 0..2 {
+            let (sessions, is_custody) = (vec![SessionId(1)], false);
+            assert_eq!(host.order(Operation::ReclaimLocks { ino, sessions, is_custody }), expected);
+        }
+        host.service.session_forgotten(&mut host.tree, SessionId(1));
+        host.order(Operation::Null).unwrap();
+        assert!(!has_records(&host));
     }
 }
 

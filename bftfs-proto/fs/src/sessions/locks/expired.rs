@@ -29,6 +29,10 @@ fn session_key(session: SessionId) -> [u8; 9] {
     one(table::EXPIRED_SESSION, session.0)
 }
 
+/// The record of an index key whose file has ceased to exist. Nobody can ask for its locks.
+pub(crate) const FILE_IS_GONE: &[u8] = &[1];
+
+/// Its record is empty, or [`FILE_IS_GONE`].
 fn index_key(session: SessionId, ino: Ino) -> [u8; 17] {
     two(table::EXPIRED_SESSION, session.0, ino.0)
 }
@@ -106,6 +110,7 @@ impl Writer<'_> {
             let (_, ino) = layout::split_two(key).expect("the key of a record has two numbers");
             self.removals = self.removals.saturating_sub(FILE_COST);
             self.change_expired(Ino(ino), |locks| locks.release(|it| it.session == session));
+            self.tree.remove(&index_key(session, Ino(ino)));
         }
     }
 
@@ -140,10 +145,14 @@ impl Writer<'_> {
         });
     }
 
-    /// Voids all records of a file that no longer exists.
+    /// Replaces the record of a file that no longer exists.
     pub(super) fn drop_expired(&mut self, ino: Ino) {
         if self.keeps_expired() {
+            let sessions = FileLocks::load(self.tree, &locks_key(ino)).sessions();
             self.change_expired(ino, |locks| locks.release(|_| true));
+            for session in sessions {
+                self.tree.insert(&index_key(session, ino), Vec::from(FILE_IS_GONE));
+            }
         }
     }
 
@@ -167,7 +176,7 @@ impl Writer<'_> {
                 return false;
             }
             self.removals = self.removals.saturating_sub(FILE_COST);
-            self.drop_expired(Ino(ino));
+            self.change_expired(Ino(ino), |locks| locks.release(|_| true));
         }
         let all = custodies_from(self.tree, table::EXPIRED_CUSTODY, *files.start());
         for (range, _) in all.take_while(|it| it.0.start() <= files.end()).collect::<Vec<_>>() {
@@ -205,6 +214,9 @@ impl Writer<'_> {
         }
         if !self.tree.contains(&index_key(session, ino)) {
             return Ok(());
+        }
+        if !self.tree.contains(&locks_key(ino)) {
+            return Err(Errno::ENOENT);
         }
         let reader = self.reader().as_holder(ino);
         reader.check_reach(ino)?;
