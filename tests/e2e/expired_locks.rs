@@ -47,6 +47,9 @@ fn a_job_goes_on_after_a_long_sleep_unless_another_has_had_its_lock() {
         let log = fs::read_to_string(overtaken.process().log())?;
         let named = format!("process {} has lost its exclusive lock", lost.id());
         ensure!(log.contains(&named), "the log does not say: {named}");
+        let open = log.lines().find(|line| line.contains("these processes have inode"));
+        let is_named = |line: &str| line.split(' ').any(|word| word == lost.id().to_string());
+        ensure!(open.is_some_and(is_named), "the log does not say who has the file open");
         bash(lab, "[[ $(<c/kept) == 1 && $(<c/lost) == 10 ]]; touch b/again")
     });
 }

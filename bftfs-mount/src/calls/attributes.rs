@@ -58,6 +58,16 @@ impl Volume {
         self.change(&file, vec![operation], cuts && file.how.synced, call);
     }
 
+    /// Whether what mappings have stored must be written before this change. A later write would
+    /// replace mtime and clear set-ID bits. Below level 6, it needs its user's present rights.
+    pub(crate) fn must_follow_pages(&self, who: Requester, ino: Ino, set: &SetAttributes) -> bool {
+        const SET_ID: u32 = 0o6000;
+        self.mapped().is_mapped(ino)
+            && (set.mtime.is_some()
+                || set.mode.is_some_and(|mode| mode & SET_ID != 0)
+                || self.inner.handles.has_other_writer(ino, self.credentials(who).uid))
+    }
+
     /// Changes an attribute other than the size. Only the thread that has created the file need not
     /// wait for the replicas: its close does. The kernel names no handle even for fchmod(2).
     fn set_attribute<T: Answer>(

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bftfs_file_client::OpenId;
-use bftfs_fs::{Credentials, Ino};
+use bftfs_fs::{Credentials, Ino, access};
 use parking_lot::Mutex;
 
 use super::listing::Directory;
@@ -73,6 +73,12 @@ impl Handles {
             creator.remove();
         }
         Some(handle)
+    }
+
+    /// Whether a user other than this one and root has a file open for writing.
+    pub(super) fn has_other_writer(&self, ino: Ino, uid: u32) -> bool {
+        let writes = |it: &&Arc<Handle>| it.ino == ino && it.how.mask & access::WRITE != 0;
+        self.table.lock().values().filter(writes).any(|it| ![0, uid].contains(&it.who.uid))
     }
 
     /// `process` has created a file and has this handle of it. Threads outside the mount's PID

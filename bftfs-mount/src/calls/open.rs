@@ -44,7 +44,7 @@ impl Volume {
     ) {
         let (ino, who) = (Ino(ino), self.credentials(process));
         let operation = Operation::Open { ino, mask: how.mask, truncate: how.truncate };
-        self.open_by(who, operation, how, call, move |call, opened| {
+        self.open_by((who, process), operation, how, call, move |call, opened| {
             call.finish(opened.map(pick));
         });
         self.inner.lookups.end(process);
@@ -53,7 +53,7 @@ impl Volume {
     /// Opens a file with this operation, and passes on its attributes and handle.
     fn open_by<T: 'static>(
         &self,
-        who: Credentials,
+        (who, process): (Credentials, Requester),
         operation: Operation,
         how: OpenHow,
         call: Completion<T>,
@@ -63,7 +63,7 @@ impl Volume {
         let (volume, asked) = (self.clone(), Call { credentials: who.clone(), operation });
         let opened = move |found: Attributes| {
             let watch = volume.connection().host(|host, _| host.watch_file(&who, &found));
-            volume.mapped().opened((&found, watch), &who, (how.mask, how.truncate));
+            volume.mapped().opened((&found, watch), (&who, process.pid), (how.mask, how.truncate));
             (found, volume.inner.handles.insert(Handle::new(open, found.ino, who, how)))
         };
         self.session().start(FileCall::Open { open, call: asked, writes }, call, |call, answer| {
@@ -91,14 +91,20 @@ impl Volume {
             truncate: how.truncate,
         };
         let volume = self.clone();
-        self.open_by(who.clone(), operation, how, call, move |call, opened| match opened {
-            Err(Error::STALE) if !volume.attribute_cache().is_on() => {
-                volume.explain_stale(who, parent, call);
-            }
-            opened => {
-                call.finish(opened.inspect(|opened| volume.note_creator(process, opened)));
-            }
-        });
+        self.open_by(
+            (who.clone(), process),
+            operation,
+            how,
+            call,
+            move |call, opened| match opened {
+                Err(Error::STALE) if !volume.attribute_cache().is_on() => {
+                    volume.explain_stale(who, parent, call);
+                }
+                opened => {
+                    call.finish(opened.inspect(|opened| volume.note_creator(process, opened)));
+                }
+            },
+        );
     }
 
     /// Opens a new file without a name (`O_TMPFILE`). Returns its attributes and handle.
@@ -113,7 +119,7 @@ impl Volume {
         let who = self.credentials(process);
         let operation = Operation::Tmpfile { parent: Ino(parent), mode };
         let (volume, error) = (self.clone(), self.naming_error());
-        self.open_by(who, operation, how, call, move |call, opened| {
+        self.open_by((who, process), operation, how, call, move |call, opened| {
             call.finish(opened.inspect(|it| volume.note_creator(process, it)).map_err(error));
         });
     }

@@ -64,7 +64,7 @@ impl Filesystem for Fuse {
                 reply.error(kernel.keep_mounts(volume.known(), &place, errno));
             }
         };
-        let call = self.sparing_reads(self.call(request, Kind::Lookup, answer));
+        let call = self.sizing(self.call(request, Kind::Lookup, answer));
         let call = self.keeping_mounts(process(request), sought, asked, call);
         self.volume.resolve(process(request), number(parent), name.as_bytes(), call);
     }
@@ -116,8 +116,8 @@ impl Filesystem for Fuse {
     ) {
         let request = &Asked::of(request, ino, handle);
         let call = self.attr(request, Kind::Setattr, Instant::now(), reply);
-        let call = self.changing([ino], call);
         let (size, changes) = (changes.size, convert::changes(&changes));
+        let call = self.extending(|set| set.ino, size.is_some(), self.changing([ino], call));
         let Some(changes) = self.volume.ids().stored(changes) else {
             return call.finish(Err(Error::INVAL));
         };
@@ -130,9 +130,8 @@ impl Filesystem for Fuse {
             && handle.is_none()
             && (size.is_some() || !self.volume.mapped().is_open(Ino(ino.0)));
         let set = move |call| volume.setattr(who, number(ino), handle, changes, call);
-        // Pages that a mapping changed before must be written first, or they would undo this. The
-        // kernel writes nothing back while it truncates a file.
-        if size.is_none() && self.volume.is_mapped(ino.0) {
+        // The kernel writes nothing back while it truncates a file.
+        if size.is_none() && self.volume.must_follow_pages(who, Ino(ino.0), &changes) {
             self.after_drop(ino, move || set(call));
         } else if is_by_name {
             self.set_by_name(who, ino, call, set);
@@ -269,7 +268,7 @@ impl Filesystem for Fuse {
         let (mode, how) = (convert::mode(mode, umask), self.page_cache.open(is_index, flags));
         let kind = (Kind::Create, Some(place(parent, name)));
         let call = self.created(request, kind, (how, is_index), reply);
-        let call = self.changing([parent], call);
+        let call = self.extending(|(made, _)| made.ino, false, self.changing([parent], call));
         self.volume.create(process(request), number(parent), name.as_bytes(), mode, how, call);
     }
 
@@ -594,6 +593,7 @@ impl Filesystem for Fuse {
         let request = &Asked::of(request, ino, Some(handle));
         let how = convert::allocation(mode);
         let call = self.allocated(request, ino, offset..offset.saturating_add(length), how, reply);
+        let call = self.extending(move |()| Ino(ino.0), false, call);
         match how {
             Ok(how) => {
                 self.volume.allocate(handle.0, offset, length, how, self.changing([ino], call));
@@ -617,6 +617,7 @@ impl Filesystem for Fuse {
     ) {
         let request = &Asked::of(request, ino_out, Some(handle_out));
         let call = self.copied(request, ino_in, (ino_out, offset_out), reply);
+        let call = self.extending(move |_| Ino(ino_out.0), false, call);
         if flags.bits() != 0 {
             return call.finish(Err(Error::INVAL));
         }

@@ -4,28 +4,28 @@
 //! opened again, and otherwise at the next tick.
 //!
 //! A check waits for the replicas and for locked pages. Those wait for reads and write-backs, and
-//! these for the replicas. None of that waits for a check: only locks, opens and stats do, for
-//! which the kernel neither locks a page nor holds write-backs up. No recall waits either.
+//! these for the replicas. None of that waits for a check: only locks, opens, stats and the
+//! replies of `sizes.rs` do. No recall waits either.
 
 mod check;
+mod descriptors;
+mod sizes;
 mod stale_pages;
 mod visits;
 
-use std::cell::LazyCell;
 use std::collections::HashSet;
+use std::fs;
 use std::ops::Range;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
-use std::{fs, io};
+use std::time::Duration;
 
-use bftfs_fs::{Attributes, Ino, Lock, LockKind};
+use bftfs_fs::{Ino, Lock, LockKind};
 use fuser::INodeNo;
+use tracing::warn;
 
 use super::{Fuse, Kernel};
 use crate::calls::{OpenHow, Requester, Volume};
-use crate::mount_table;
 use crate::session::refresh::{Refresh, Waiter};
 use crate::session::{Completion, Error};
 
@@ -44,8 +44,6 @@ const BURSTS_MAX: u32 = 16;
 const READ_PATIENCE: Duration = Duration::from_secs(10);
 /// All bytes of a file, for the kernel.
 const ALL: Range<u64> = 0..0;
-/// A process with more descriptors counts as one that has all files open.
-const DESCRIPTORS_MAX: usize = 256;
 
 /// See the module. It ticks until it is dropped.
 #[derive(Debug)]
@@ -60,6 +58,10 @@ impl Refresher {
     pub(super) fn start(volume: Volume, kernel: Kernel) -> Arc<Self> {
         let (visits, is_stopped) = Default::default();
         let refresher = Arc::new(Self { volume, kernel, visits, is_stopped });
+        let weak = Arc::downgrade(&refresher);
+        refresher.volume.connection().on_stopped_user(move |ino| {
+            weak.upgrade().inspect(|this| this.name_processes(ino));
+        });
         refresher.tick();
         refresher
     }
@@ -168,13 +170,14 @@ impl Refresher {
             return check(&others);
         }
         self.kernel.aside(move |kernel| {
-            let open = descriptors(kernel, &others, process);
-            check(&open.map_or(others, |open| open.into_iter().map(|(ino, _)| ino).collect()));
+            let open = descriptors::of(kernel, &others, process.pid);
+            check(&open.map_or(others, |open| open.iter().map(|it| it.ino).collect()));
         });
     }
 
     /// Finishes `call` when the kernel has the sizes that checks have found for these files. If the
-    /// mount point is covered, only the descriptors of a process lead to them.
+    /// mount point is covered, only descriptors lead to them: those of this process, or else of the
+    /// last that has opened the file.
     fn mend_sizes(
         self: Arc<Self>,
         mut files: Vec<Arc<Refresh>>,
@@ -187,44 +190,28 @@ impl Refresher {
             return;
         }
         self.kernel.clone().aside(move |kernel| {
-            files.retain(|file| self.mend_size(file).is_err());
-            let rest: HashSet<_> = files.iter().map(|file| file.ino).collect();
-            let process = process.filter(|_| !rest.is_empty());
-            for (_, path) in
-                process.and_then(|it| descriptors(kernel, &rest, it)).unwrap_or_default()
-            {
-                let _seen = fs::metadata(path);
+            for file in files.iter().filter(|file| self.mend_size(file).is_err()) {
+                let (opener, ino) = (file.lock().opener, HashSet::from([file.ino]));
+                let mut pids = process.map(|it| it.pid).into_iter().chain([opener]);
+                if let Some(open) = pids.find_map(|pid| descriptors::of(kernel, &ino, pid)?.pop()) {
+                    let _seen = fs::metadata(open.path);
+                }
             }
             drop(waiter);
         });
     }
-}
 
-/// The descriptors that a process may have of these files (`proc_pid_fdinfo(5)`). `None` if
-/// they are unknown. It may wait for a page of the mount, as for the buffer of an `epoll_wait`.
-fn descriptors(
-    kernel: &Kernel,
-    files: &HashSet<Ino>,
-    process: Requester,
-) -> Option<Vec<(Ino, PathBuf)>> {
-    let (mut open, folder) = (Vec::new(), PathBuf::from(format!("/proc/{}", process.pid)));
-    let mounts = LazyCell::new(|| mount_table::entries().unwrap_or_default());
-    // A mount of another namespace may be this one.
-    let is_foreign = |id| mounts.iter().any(|it| it.id == id && kernel.is_foreign(it));
-    for (count, entry) in fs::read_dir(folder.join("fdinfo")).ok()?.enumerate() {
-        let entry = entry.ok().filter(|_| count < DESCRIPTORS_MAX)?;
-        let text = match fs::read(entry.path()) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-            text => text.ok()?,
-        };
-        let text = String::from_utf8_lossy(&text);
-        let number = |key| text.lines().find_map(|it| it.strip_prefix(key)?.trim().parse().ok());
-        let ino = Ino(number("ino:")?);
-        if files.contains(&ino) && !is_foreign(number("mnt_id:")?) {
-            open.push((ino, folder.join("fd").join(entry.file_name())));
-        }
+    /// Logs who keeps a lost lock from ending. The process that took it may be gone, as after
+    /// `flock 9` in a shell.
+    fn name_processes(&self, ino: Ino) {
+        self.kernel.aside(move |kernel| {
+            let pids: Vec<_> =
+                descriptors::processes(kernel, ino).iter().map(u32::to_string).collect();
+            if !pids.is_empty() {
+                warn!("these processes have inode {ino} open: {}", pids.join(" "));
+            }
+        });
     }
-    Some(open)
 }
 
 impl Fuse {
@@ -272,50 +259,6 @@ impl Fuse {
                 (state.seen, state.watch) = (None, None);
             }
             refresher.finish_after_check(file, call, result);
-        })
-    }
-
-    /// A call for attributes. The kernel drops all pages if these have a new size.
-    pub(super) fn sparing_reads(&self, call: Completion<Attributes>) -> Completion<Attributes> {
-        if !self.volume.mapped().is_exposed() {
-            return call;
-        }
-        let (volume, kernel) = (self.volume.clone(), self.kernel.clone());
-        call.then(move |call, result| match result {
-            Ok(found)
-                if volume.mapped().reads.are_under_way() && volume.mapped().is_news(&found) =>
-            {
-                kernel.aside(move |_| {
-                    volume.mapped().reads.wait_for_pause(READ_PATIENCE);
-                    call.finish(result);
-                });
-            }
-            _ => call.finish(result),
-        })
-    }
-
-    /// The same for a GETATTR. A check tells the kernel the news if its pages are old, or if it
-    /// ignores the reply because a notification has come in between. No check lowers its size.
-    pub(super) fn stating(
-        &self,
-        node: INodeNo,
-        call: Completion<Attributes>,
-    ) -> Completion<Attributes> {
-        let Some(file) = self.volume.mapped().refresh(Ino(node.0)) else { return call };
-        let (refresher, asked) = (Arc::clone(&self.refresher), Instant::now());
-        self.volume.follow_kernel(node.0, |pages| pages.size.asked = Some(asked));
-        self.sparing_reads(call).then(move |call, result| {
-            let known = refresher.volume.mapped().size(&file);
-            let needs_check = known.zip(result.ok()).is_some_and(|(known, now)| {
-                let state = file.lock();
-                state.has_crossed(asked) && known.floor <= now.size
-                    || state.has_pages_before(Some(&now)) && known.likely() == now.size
-            });
-            if needs_check {
-                refresher.finish_after_check(file, call, result);
-            } else {
-                call.finish(result);
-            }
         })
     }
 

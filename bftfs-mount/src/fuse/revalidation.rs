@@ -234,6 +234,7 @@ impl Fuse {
         let call = self
             .call(request, Kind::Open, reply)
             .if_killed(move |(_, handle)| volume.release(handle));
+        let call = self.extending(|(found, _)| found.ino, false, call);
         let call = self.reopening(node, how, self.heeding_unseen(request, !how.truncate, call));
         let volume = self.volume.clone();
         let open = move |call| volume.open_as(who, number(node), how, call, |opened| opened);

@@ -79,7 +79,10 @@ impl Fuse {
                 kernel.drop_pages(ino, bytes, || ());
             }
         });
-        let call = self.writing(ino, to, data, call);
+        let mut call = self.writing(ino, to, data, call);
+        if !matches!(to, WriteTo::Mapping(_)) {
+            call = self.extending(move |_| Ino(ino.0), is_in_pages, call);
+        }
         self.volume.write_as(handle, to, data, convert::is_synced(flags), call);
     }
 

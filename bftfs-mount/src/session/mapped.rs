@@ -1,5 +1,6 @@
 //! The pages that the kernel holds of open files, which shared mappings may change.
 
+use std::cmp::Ordering;
 use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::Arc;
@@ -84,7 +85,7 @@ impl Mapped {
     pub(crate) fn opened(
         &self,
         (found, watch): (&Attributes, Option<ChangeWatch>),
-        who: &Credentials,
+        (who, thread): (&Credentials, u32),
         (mask, is_cut): (u8, bool),
     ) {
         let (table, ino) = (&mut *self.lock(), found.ino);
@@ -106,6 +107,7 @@ impl Mapped {
             }
         });
         open.handles += 1;
+        open.refresh.lock().opener = thread;
         if mask & access::READ != 0 && open.handles > 1 {
             open.refresh.lock().who = who.clone();
         }
@@ -151,10 +153,11 @@ impl Mapped {
         }
     }
 
-    /// Whether these attributes would make the kernel drop pages that a mapping can change.
-    pub(crate) fn is_news(&self, attributes: &Attributes) -> bool {
-        let is_news = |it: &Open| it.mapped > 0 && it.pages.size.told != attributes.size;
-        self.lock().open.get(&attributes.ino).is_some_and(is_news)
+    /// How the size in these attributes compares with the kernel's, if a mapping may have pages.
+    pub(crate) fn compare_size(&self, found: &Attributes) -> Option<(Ordering, Arc<Refresh>)> {
+        let table = self.lock();
+        let open = table.open.get(&found.ino).filter(|open| open.mapped > 0)?;
+        Some((found.size.cmp(&open.pages.size.likely()), Arc::clone(&open.refresh)))
     }
 
     /// The kernel fills pages of a file, until the result is dropped.
@@ -266,6 +269,11 @@ impl Mapped {
         self.lock().open.get_mut(&ino).map(|open| with(&mut open.pages))
     }
 
+    /// Whether a mapping may change a file.
+    pub(crate) fn is_writable(&self, ino: Ino) -> bool {
+        self.lock().open.get(&ino).is_some_and(|open| open.writable)
+    }
+
     /// Whether a mapping may have changed a file.
     pub(crate) fn is_mapped(&self, ino: Ino) -> bool {
         self.end(ino) > 0
@@ -321,7 +329,7 @@ mod tests {
             btime: time,
             has_xattrs: false,
         };
-        mapped.opened((&found, None), &Credentials::default(), (access::WRITE, false));
+        mapped.opened((&found, None), (&Credentials::default(), 0), (access::WRITE, false));
         mapped
     }
 

@@ -241,10 +241,11 @@ impl Pages {
         self.size.floor = self.size.floor.min(size);
     }
 
-    /// The kernel learns that a write ended here.
+    /// The kernel learns that a write ended here. A mapping may then change the bytes before.
     pub(crate) fn written(&mut self, end: u64) {
         self.end = self.end.max(end);
         self.size.floor = self.size.floor.max(end);
+        self.ignored.start = self.ignored.start.max(end.min(self.ignored.end.saturating_sub(1)));
     }
 
     /// The kernel has set the size. It zeroes what is beyond the old or the new end.
@@ -430,6 +431,9 @@ mod tests {
         assert_eq!(written_back(&mut pages, 4096, b"Old\0\0x"), [(0, 1)]);
         pages.ignore(0..0);
         assert_eq!(written_back(&mut pages, 4096, b"Old\0\0y"), [(5, 6)]);
+        pages.ignore(4099..9000);
+        pages.written(4100);
+        assert_eq!(written_back(&mut pages, 4096, b"Old!\0z"), [(3, 4)]);
     }
 
     #[test]

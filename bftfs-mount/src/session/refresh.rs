@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use bftfs_fs::{Attributes, Credentials, Ino};
 use bftfs_proto::client::ChangeWatch;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::{Mutex, MutexGuard, RwLock};
 
 use super::transfers::Transfers;
 use super::{Completion, Error};
@@ -46,6 +46,8 @@ pub(crate) struct Refresh {
     pub(crate) transfers: Arc<Transfers>,
     /// Held during the mount's own calls on it, which would void each other's attributes.
     pub(crate) visiting: Mutex<()>,
+    /// Written while a check raises the kernel's size, and read by the replies that tell a size.
+    pub(crate) growing: RwLock<()>,
     state: Mutex<State>,
 }
 
@@ -53,6 +55,8 @@ pub(crate) struct Refresh {
 pub(crate) struct State {
     /// Who has opened the file, for reading if anybody has.
     pub(crate) who: Credentials,
+    /// The thread that has opened it last.
+    pub(crate) opener: u32,
     /// No page of the kernel is older than these attributes.
     pub(crate) seen: Option<Attributes>,
     /// While this is unbroken, the kernel lacks no change of another mount.
@@ -120,6 +124,7 @@ impl Refresh {
     pub(super) fn new(who: Credentials, seen: &Attributes, watch: Option<ChangeWatch>) -> Self {
         let state = State {
             who,
+            opener: 0,
             seen: Some(*seen),
             watch: watch.map(Arc::new),
             has_pages: false,
@@ -134,8 +139,15 @@ impl Refresh {
             is_checking: false,
             next: Vec::new(),
         };
-        let (transfers, visiting) = Default::default();
-        Self { ino: seen.ino, opened: *seen, transfers, visiting, state: Mutex::new(state) }
+        let (transfers, visiting, growing) = Default::default();
+        Self {
+            ino: seen.ino,
+            opened: *seen,
+            transfers,
+            visiting,
+            growing,
+            state: Mutex::new(state),
+        }
     }
 
     /// Do not hold the result across a call of the connection.

@@ -145,6 +145,7 @@ static int obey(const char *line, char *answer) {
     if (sscanf(line, "close %d", &fd) == 1) return close(fd);
     if (sscanf(line, "dup %d", &fd) == 1) return sprintf(answer, " %d", fd = dup(fd)), fd;
     if (sscanf(line, "flock %d %d", &fd, &number) == 2) return flock(fd, number);
+    if (sscanf(line, "lease %d", &fd) == 1) return fcntl(fd, F_SETLEASE, F_WRLCK);
     if (sscanf(line, "read %d", &fd) == 1) return pread(fd, text, 1, 0);
     if (sscanf(line, "write %d", &fd) == 1) return pwrite(fd, "x", 1, 0);
     if (sscanf(line, "count %d %31s %d", &fd, word, &number) == 3) return count(fd, word, number);

@@ -22,6 +22,7 @@ mod others;
 mod page_cache;
 mod races;
 mod ranges;
+mod refreshes;
 mod returned;
 mod rights;
 mod script;

@@ -21,13 +21,13 @@ use crate::mounted::{Mounted, need_fuse};
 /// In the root, and in a delegated directory.
 const PLACES: [&str; 2] = ["", "new/"];
 /// Time for a call to reach the mount.
-const BRIEFLY: Duration = Duration::from_millis(200);
+pub(crate) const BRIEFLY: Duration = Duration::from_millis(200);
 
-fn open(path: &Path) -> File {
+pub(crate) fn open(path: &Path) -> File {
     OpenOptions::new().read(true).write(true).open(path).expect("open")
 }
 
-fn mapping(path: &Path, size: usize) -> Locker {
+pub(crate) fn mapping(path: &Path, size: usize) -> Locker {
     let mut program = Locker::with(path);
     assert_eq!(program.ask(&format!("map 3 {size}")), "ok");
     program
@@ -251,12 +251,16 @@ fn a_mapping_writes_only_what_it_changed_however_much_it_has_read() {
     assert_eq!(found, [(b'A', b'B', b'A'), (b'A', b'B', 0), (b'A', b'B', 0)]);
 }
 
-fn is_read(operation: &Operation) -> bool {
+pub(crate) fn is_read(operation: &Operation) -> bool {
     matches!(operation, Operation::Read { .. })
 }
 
 /// Returns when `cause` has led to such an operation, which waits until the result is dropped.
-fn hold_up(double: &Double, is_it: fn(&Operation) -> bool, cause: impl FnOnce()) -> Sender<()> {
+pub(crate) fn hold_up(
+    double: &Double,
+    is_it: fn(&Operation) -> bool,
+    cause: impl FnOnce(),
+) -> Sender<()> {
     let ((arrives, arrived), (release, held)) = (mpsc::channel(), mpsc::channel());
     double.delay(is_it, move || {
         arrives.send(()).expect("the test waits");

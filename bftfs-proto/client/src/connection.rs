@@ -60,6 +60,8 @@ struct State<A: ?Sized> {
     /// Of encoded operations, by ticket.
     senders: HashMap<u64, Callback<Bytes>>,
     drainers: Vec<Drainer>,
+    /// Hears of each file whose lost lock stops a user.
+    on_stopped_user: Option<Arc<dyn Fn(Ino) + Send + Sync>>,
     listener: Option<mpsc::Sender<ClientEvent>>,
     /// Takes what is left of lost changes.
     rescuer: Option<Box<dyn Fn(Box<Rescue>) + Send>>,
@@ -92,6 +94,7 @@ impl<A: AgreementClient + Send + 'static> Connection<A> {
             callers: HashMap::new(),
             senders: HashMap::new(),
             drainers: Vec::new(),
+            on_stopped_user: None,
             listener: None,
             rescuer: None,
             driver_due: Mono(u64::MAX),
@@ -303,6 +306,11 @@ impl<A: AgreementClient + Send + ?Sized + 'static> Connection<A> {
     /// passed them on.
     pub fn drain_with(&self, drainer: impl Fn(Arc<dyn Send + Sync>) + Send + Sync + 'static) {
         self.shared.state.lock().drainers.push(Arc::new(drainer));
+    }
+
+    /// Passes the file of each [`UserStopped`](bftfs_file_client::Notice::UserStopped) to `tell`.
+    pub fn on_stopped_user(&self, tell: impl Fn(Ino) + Send + Sync + 'static) {
+        self.shared.state.lock().on_stopped_user = Some(Arc::new(tell));
     }
 
     /// Passes what is left of lost changes to `rescuer` from now on, before the status counts them.

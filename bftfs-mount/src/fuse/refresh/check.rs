@@ -175,16 +175,17 @@ impl Check {
         is_dropped
     }
 
-    /// Raises the kernel's size. Only storing a byte does that.
+    /// Raises the kernel's size. Only storing a byte does that, which is safe as long as no program
+    /// has learned of that byte.
     fn grow(&self, size: u64, last: u8) -> bool {
         let Refresher { volume, kernel, .. } = &*self.refresher;
         let (ino, node) = (self.file.ino, INodeNo(self.file.ino.0));
+        let _growing = self.file.growing.write();
         // A truncation here may have come after the attributes.
         let Some(known) = volume.mapped().size(&self.file).filter(|it| it.cuts == self.cuts) else {
             return false;
         };
-        // If the kernel knows of that byte, a mapping may have changed it.
-        if known.likely() >= size && volume.mapped().is_mapped(ino) {
+        if known.likely() >= size && volume.mapped().is_writable(ino) {
             self.file.lock().untold_size = Some(size);
             return true;
         }
@@ -196,6 +197,11 @@ impl Check {
         let is_done = kernel.store_now(node, size - 1, last)
             && kernel.drop_now(node, (known.floor.min(old).cast_signed(), 0));
         volume.follow_kernel(ino.0, |pages| pages.ignore(0..0));
-        is_done
+        // One that could not wait may have come before the store.
+        let cut = volume.mapped().size(&self.file).filter(|it| it.cuts != self.cuts);
+        if let Some(cut) = cut {
+            self.file.lock().untold_size = Some(cut.likely());
+        }
+        is_done && cut.is_none()
     }
 }

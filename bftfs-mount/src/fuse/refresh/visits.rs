@@ -20,7 +20,7 @@ use fuser::{
 use parking_lot::Mutex;
 use rustix::fs::{AtFlags, CWD, Mode, OFlags, StatxFlags, fsync, open, statx};
 
-use super::{ALL, READ_PATIENCE, Refresher};
+use super::{ALL, READ_PATIENCE, Refresher, descriptors};
 use crate::fuse::{Fuse, GENERATION, convert};
 use crate::session::Error;
 use crate::session::refresh::Refresh;
@@ -70,7 +70,11 @@ impl Refresher {
     pub(in crate::fuse) fn write_mappings(&self) {
         for file in self.volume.mapped().exposed() {
             let visiting = file.visiting.lock();
+            let opener = file.lock().opener;
             let written = self.visit((&file, false), |path| {
+                if descriptors::is_leased(&self.kernel, file.ino, opener) {
+                    return Err(Error::AGAIN);
+                }
                 let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
                 let descriptor = open(path, flags, Mode::empty())?;
                 // After an error, even an earlier one, it has not waited for all pages.
@@ -80,7 +84,7 @@ impl Refresher {
                 })
             });
             drop(visiting);
-            // Perhaps the mount point is covered, or the mount's user may not read the file.
+            // Perhaps the mount point is covered, or the file is leased or unreadable.
             if written.is_err() && !self.kernel.last_pages.is_ending() {
                 self.drop_pages(&file, [ALL], READ_PATIENCE);
             }

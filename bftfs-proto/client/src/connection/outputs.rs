@@ -124,10 +124,14 @@ impl Work {
                     "the replicas closed this client's session and released its locks: {files} \
                      open files had some and give EIO until they are closed"
                 ),
-                Notice::UserStopped { ino, uid, pid } => warn!(
-                    "process {pid} has lost its exclusive lock on inode {ino}, so all changes by \
-                     user {uid} give EIO. End it, and any process that shares that open file"
-                ),
+                Notice::UserStopped { ino, uid, pid } => {
+                    warn!(
+                        "process {pid} has lost its exclusive lock on inode {ino}, so all changes \
+                         by user {uid} give EIO. End the processes that have this file open"
+                    );
+                    let tell = connection.shared.state.lock().on_stopped_user.clone();
+                    tell.inspect(|tell| tell(ino));
+                }
                 Notice::Retrying { task, cause } => warn!("cannot {task}: {cause}; trying again"),
             }
         }
