@@ -147,7 +147,14 @@ impl<S: HostedService> ReplicaHost<S> {
 
     /// Lets a new replica vote at once, or after a recovery if its key `is_used`.
     pub fn end_novelty(&mut self, is_used: bool) {
-        if is_used { self.replica.begin_to_recover() } else { self.replica.begin_to_vote() }
+        if is_used {
+            return self.replica.begin_to_recover();
+        }
+        // It has promised nothing, but a machine that it replaces may have.
+        if self.members().generation == 0 && self.stable() == Seq(0) {
+            self.replica.forget_earlier_promises();
+        }
+        self.replica.begin_to_vote();
     }
 
     /// The replica as its own client, which no link reaches.

@@ -312,8 +312,8 @@ impl Driver {
             Event::Message(from @ Principal::Replica(id), message)
                 if matches!(*message, Message::Introduction { .. } | Message::Status(_)) =>
             {
-                let all = self.members.all();
-                self.introductions.hear(id, &message, &mut self.replica, all, &self.links);
+                let file = self.members.file();
+                self.introductions.hear(id, &message, &mut self.replica, file, &self.links);
                 self.step(Input::Message(from, message));
             }
             Event::Message(from, message) => self.step(Input::Message(from, message)),
@@ -430,7 +430,7 @@ impl Driver {
         self.executed_at[0] = self.replica.executed();
         self.executed_at.rotate_left(1);
         self.members.expect_moves(&self.replica, &self.links);
-        self.introductions.review(&mut self.replica, self.members.all());
+        self.introductions.review(&mut self.replica, self.members.file());
         if self.replica.is_new() {
             self.introductions.greet(To::Replicas, &self.links);
         }

@@ -50,9 +50,9 @@ impl MemberWatch {
         Self { me, own, file, data, has_kept_file: false, generation: 0, unproven: false }
     }
 
-    /// The replicas as the links know them.
-    pub(crate) fn all(&self) -> &[ReplicaMember] {
-        &self.file.replicas
+    /// It has the replicas as the links know them.
+    pub(crate) fn file(&self) -> &ClusterFile {
+        &self.file
     }
 
     /// Keeps the cluster file if this replica was replaced. Call it before the proof is written:

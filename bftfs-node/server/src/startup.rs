@@ -13,6 +13,7 @@ use bftfs_proto::Digest;
 use bftfs_proto::replica::{Replica, Setup};
 use bftfs_proto::types::{ReplicaId, Seq};
 use bftfs_store::data::{self, Opened};
+use bftfs_store::disk::IdentityFile;
 use bftfs_store::journal::Journal;
 use bftfs_store::{DataError, DataOptions, Owner, Store, StoreBlocks, SyncPolicy};
 use rustix::process::geteuid;
@@ -97,7 +98,8 @@ impl Node {
         let blocks = store.blocks();
         blocks.serve(if alone { relaunch::alone } else { relaunch::among_others });
         let (cluster, signer) = (file.cluster(), identity.signer());
-        let introductions = Introductions::open(&paths.data, &remains, &file.replicas)?;
+        let secret = IdentityFile::read(&site.disk, &owner)?.secret;
+        let mut introductions = Introductions::open(&paths.data, &secret, &remains, alone)?;
         let setup = Setup { cluster, me, signer, source: Arc::new(blocks.clone()) };
         let setup =
             HostSetup { store: Box::new(blocks.clone()), ..HostSetup::new(setup, service(&file)) };
@@ -107,6 +109,7 @@ impl Node {
         let replica =
             start(setup, remains, clock.now()).map_err(|error| explain(error, &paths.data))?;
         follow(&mut file, &identity, &replica)?;
+        introductions.begin(&file)?;
         Ok(Self {
             me,
             file,

@@ -89,3 +89,31 @@ fn replicas_that_were_upgraded_vouch_for_no_key_of_that_time() {
     cluster.wait_until(3, |status| status["is_new"] == false);
     assert!(has_recovered(&cluster, 3) && !has_recovered(&cluster, 0));
 }
+
+#[test]
+fn the_introductions_of_former_data_let_nobody_vote() {
+    let mut cluster = Cluster::start(4);
+    mkdir(&cluster.client("alice"), "before").unwrap();
+    cluster.wait_until(3, |status| status["is_new"] == false);
+    cluster.kill(3);
+    let path = cluster.data(3).join("introductions");
+    let former = fs::read(&path).unwrap();
+    format_again(&cluster, 3);
+    fs::write(&path, former).unwrap();
+    cluster.start_one(3);
+    cluster.wait_until(3, |status| status["is_new"] == false);
+    assert!(has_recovered(&cluster, 3));
+}
+
+#[test]
+fn a_replica_with_damaged_introductions_does_not_start() {
+    let mut cluster = Cluster::start(4);
+    let alice = cluster.client("alice");
+    mkdir(&alice, "before").unwrap();
+    cluster.wait_until(3, |status| status["is_new"] == false && status["last_executed"] != 0);
+    cluster.kill(3);
+    fs::write(cluster.data(3).join("introductions"), "").unwrap();
+    let output = cluster.command(3).stderr(Stdio::piped()).output().unwrap();
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && said.contains("introductions is damaged"), "{said}");
+}
