@@ -117,7 +117,12 @@ impl Filesystem for Fuse {
         let request = &Asked::of(request, ino, handle);
         let call = self.attr(request, Kind::Setattr, Instant::now(), reply);
         let (size, changes) = (changes.size, convert::changes(&changes));
-        let call = self.extending(|set| set.ino, size.is_some(), self.changing([ino], call));
+        let call = self.changing([ino], call);
+        let call = if size.is_some() {
+            self.extending(|it| it.ino, true, call)
+        } else {
+            self.sizing(call)
+        };
         let Some(changes) = self.volume.ids().stored(changes) else {
             return call.finish(Err(Error::INVAL));
         };

@@ -65,7 +65,7 @@ pub(super) fn entry(
     attributes: &Attributes,
     asked: Instant,
 ) {
-    volume.mapped().told(attributes, false);
+    volume.mapped().told(attributes, false, asked);
     if let Some(mut paths) = volume.paths() {
         paths.found(attributes.ino, Some(&place));
     }
@@ -166,7 +166,7 @@ impl Fuse {
         let volume = self.volume.clone();
         self.call(request, kind, move |result: Result<Attributes, _>| match result {
             Ok(attributes) => {
-                volume.mapped().told(&attributes, matches!(kind, Kind::Setattr));
+                volume.mapped().told(&attributes, matches!(kind, Kind::Setattr), asked);
                 if matches!(kind, Kind::Setattr) {
                     volume.attribute_cache().resized(&attributes);
                 }
@@ -239,7 +239,7 @@ impl Fuse {
         let volume = self.volume.clone();
         self.call(request, Kind::Getattr, move |result: Result<Attributes, _>| match result {
             Ok(attributes) => {
-                volume.mapped().told(&attributes, false);
+                volume.mapped().told(&attributes, false, asked);
                 volume.known().seen(&attributes);
                 reply.statx(
                     &volume.attribute_cache().told(&attributes, asked),

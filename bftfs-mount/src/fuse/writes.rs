@@ -80,7 +80,8 @@ impl Fuse {
             }
         });
         let mut call = self.writing(ino, to, data, call);
-        if !matches!(to, WriteTo::Mapping(_)) {
+        let told = self.volume.mapped().with_pages(Ino(ino.0), |pages| pages.size.told);
+        if !matches!(to, WriteTo::Mapping(_)) && Some(offset + data.len() as u64) > told {
             call = self.extending(move |_| Ino(ino.0), is_in_pages, call);
         }
         self.volume.write_as(handle, to, data, convert::is_synced(flags), call);

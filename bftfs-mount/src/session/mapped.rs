@@ -4,6 +4,7 @@ use std::cmp::Ordering;
 use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Instant;
 
 use bftfs_fs::{Attributes, Credentials, Ino, access};
 use bftfs_proto::client::ChangeWatch;
@@ -140,12 +141,15 @@ impl Mapped {
 
     /// The kernel is about to be told the attributes of a file. If they are the result of a change
     /// (`is_set`), it takes their size whatever else is under way.
-    pub(crate) fn told(&self, attributes: &Attributes, is_set: bool) {
+    pub(crate) fn told(&self, attributes: &Attributes, is_set: bool, asked: Instant) {
         let (table, Attributes { ino, size, .. }) = (&mut *self.lock(), *attributes);
         table.told.insert(ino.0 % TOLD_MAX, (ino, size));
         if let Some(Open { pages, .. }) = table.open.get_mut(&ino) {
             if is_set {
                 pages.cut(size);
+            } else if pages.size.written > Some(asked) {
+                pages.size.told = pages.size.told.max(size);
+                return;
             } else {
                 pages.sized(size);
             }
@@ -331,6 +335,18 @@ mod tests {
         };
         mapped.opened((&found, None), (&Credentials::default(), 0), (access::WRITE, false));
         mapped
+    }
+
+    #[test]
+    fn attributes_that_a_write_has_overtaken_lower_no_size() {
+        let (mapped, asked) = (with_file(), Instant::now() - std::time::Duration::from_secs(1));
+        let file = mapped.refresh(FILE).expect("it is open");
+        mapped.with_pages(FILE, |pages| pages.written(100 * MIB));
+        let likely = |asked| {
+            mapped.told(&file.opened, false, asked);
+            mapped.size(&file).expect("it is open").likely()
+        };
+        assert_eq!([likely(asked), likely(Instant::now())], [100 * MIB, 99 * MIB]);
     }
 
     #[test]

@@ -9,6 +9,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::time::Instant;
 
 use bftfs_fs::{Allocation, RUNS_MAX};
 use bytes::Bytes;
@@ -244,7 +245,7 @@ impl Pages {
     /// The kernel learns that a write ended here. A mapping may then change the bytes before.
     pub(crate) fn written(&mut self, end: u64) {
         self.end = self.end.max(end);
-        self.size.floor = self.size.floor.max(end);
+        (self.size.floor, self.size.written) = (self.size.floor.max(end), Some(Instant::now()));
         self.ignored.start = self.ignored.start.max(end.min(self.ignored.end.saturating_sub(1)));
     }
 

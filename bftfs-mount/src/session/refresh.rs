@@ -190,6 +190,8 @@ pub(crate) struct KernelSize {
     pub(crate) told: u64,
     /// When it last asked for them.
     pub(crate) asked: Option<Instant>,
+    /// When it last learned of a write. It ignores the attributes that it has asked for before.
+    pub(crate) written: Option<Instant>,
 }
 
 impl KernelSize {

@@ -74,17 +74,17 @@ fn a_read_into_a_mapping_survives_a_chmod_and_a_stat_that_shows_a_longer_file() 
         assert_eq!(program.ask(&format!("open {}", source.at("f").display())), "ok 4");
         assert_eq!(program.ask("peek 0"), "ok .");
         let release = hold_up(&slow, is_read, || program.tell("read-into 4 1"));
+        open(&there.at(name)).write_all_at(b"B", 4096).expect("write");
         if name == "chmod" {
             file.set_permissions(Permissions::from_mode(0o400)).expect("chmod");
         } else {
-            open(&there.at(name)).write_all_at(b"B", 4096).expect("write");
             let found = if name == "stat" { fs::metadata(here.at(name)) } else { file.metadata() };
             assert_eq!(found.expect("stat").len(), 4097);
         }
         drop(release);
         assert_eq!([program.answer(), program.ask("msync")], ["ok"; 2]);
         assert_eq!(&fs::read(there.at(name)).expect("read")[..3], b".R.", "{name}");
-        assert!(name == "chmod" || program.ask("peek 4096") == "ok B");
+        assert_eq!(program.ask("peek 4096"), "ok B");
     }
 }
 

@@ -11,9 +11,11 @@ use super::READ_PATIENCE;
 use crate::fuse::Fuse;
 use crate::session::Completion;
 
-/// How long a reply waits for a check that may need it: the kernel can keep a page locked until
-/// then, as during a truncation or a write through the page cache.
+/// How long a reply waits for a check if the kernel may keep a page locked until then, as during a
+/// truncation or a write through the page cache.
 const LOCKED_PATIENCE: Duration = Duration::from_millis(500);
+/// The same for other replies. Asynchronous writes can keep the kernel from sending a write-back.
+const PATIENCE: Duration = Duration::from_secs(10);
 
 impl Fuse {
     /// A call after which a program may store beyond the kernel's former end of a file. It waits
@@ -34,11 +36,8 @@ impl Fuse {
                 return call.finish(result);
             }
             refresher.kernel.aside(move |_| {
-                let _steady = if locks_pages {
-                    file.growing.try_read_for(LOCKED_PATIENCE)
-                } else {
-                    Some(file.growing.read())
-                };
+                let patience = if locks_pages { LOCKED_PATIENCE } else { PATIENCE };
+                let _steady = file.growing.try_read_for(patience);
                 call.finish(result);
             });
         })
