@@ -3,7 +3,9 @@ use std::os::unix::fs::PermissionsExt as _;
 
 use bftfs_config::Identity;
 use bftfs_config::identity::{Certificate, IdentityError};
-use bftfs_proto::types::Principal;
+use bftfs_proto::Digest;
+use bftfs_proto::level::LEVEL;
+use bftfs_proto::types::{ClientId, Principal};
 
 use super::*;
 
