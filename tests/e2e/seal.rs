@@ -76,6 +76,11 @@ fn no_wrong_copy_is_sealed_and_the_right_one_is_final() {
         umount $c/sub
         grep 'mount point' said
 
+        cp -a 17 a/cases/twin; mkdir a/cases/hidden; mount --bind a/cases/{twin,hidden}
+        keeps 1 'mount point' --source 17 a/cases/hidden || true
+        umount a/cases/hidden
+        grep 'hidden": it is a mount point' said
+
         keeps 1 'its own source' --source $c $c
         keeps 1 'No such file' --source 17 a/cases/18
         keeps 1 'No such file' --source 18 $c

@@ -16,6 +16,9 @@ use rustix::io::Errno;
 
 use super::work::Problem;
 
+/// Opens any kind of file, and reads nothing.
+const ITSELF: OFlags = OFlags::PATH.union(OFlags::CLOEXEC).union(OFlags::NOFOLLOW);
+
 /// One version of one file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Stamp {
@@ -34,8 +37,7 @@ pub(super) struct Opened {
 impl Opened {
     /// Follows no link in the path, since other clients can make links.
     pub(super) fn stored(path: &Path) -> Result<Self, Problem> {
-        let flags = OFlags::PATH | OFlags::CLOEXEC | OFlags::NOFOLLOW;
-        let opened = openat2(CWD, path, flags, Mode::empty(), ResolveFlags::NO_SYMLINKS);
+        let opened = openat2(CWD, path, ITSELF, Mode::empty(), ResolveFlags::NO_SYMLINKS);
         opened.and_then(Self::of).map_err(Problem::at(path))
     }
 
@@ -63,15 +65,17 @@ impl Opened {
         format!("/proc/self/fd/{}", self.descriptor.as_raw_fd()).into()
     }
 
-    /// The file that has a name in this directory now, whatever the kernel has cached.
+    /// The file that has a name in this directory now, whatever the kernel has cached. EXDEV if a
+    /// mount hides it.
     pub(super) fn look_up(&self, name: &OsStr) -> rustix::io::Result<Self> {
         // Since Linux 5.11, a call that would make a name asks the mount for it, also with
         // `actimeo`. This one makes none, as a directory cannot be linked.
         match linkat(&self.descriptor, ".", &self.descriptor, name, AtFlags::empty()) {
-            Err(Errno::EXIST) => Self::any(&self.handle().join(name), false),
-            Ok(()) | Err(Errno::PERM) => Err(Errno::NOENT),
-            Err(other) => Err(other),
+            Err(Errno::EXIST) => {}
+            Ok(()) | Err(Errno::PERM) => return Err(Errno::NOENT),
+            Err(other) => return Err(other),
         }
+        Self::of(openat2(&self.descriptor, name, ITSELF, Mode::empty(), ResolveFlags::NO_XDEV)?)
     }
 
     /// The names in this directory, and their inodes.

@@ -47,10 +47,14 @@ pub(super) fn check_path(path: &Path, mut file: Stamp) -> Result<(), Problem> {
             break;
         }
         // `..` has no name, and is never in another place.
-        if let Some(name) = below.file_name()
-            && directory.look_up(name).map_err(Problem::at(below))?.stamp.id != file.id
-        {
-            return Err(Problem::wrong(below, "it was renamed or replaced; run this again"));
+        let found = below.file_name().map_or(Ok(file), |name| Ok(directory.look_up(name)?.stamp));
+        match found {
+            Ok(found) if found.id == file.id => {}
+            Ok(_) => {
+                return Err(Problem::wrong(below, "it was renamed or replaced; run this again"));
+            }
+            Err(Errno::XDEV) => return Err(Problem::wrong(below, "it is a mount point")),
+            Err(errno) => return Err(Problem::at(below)(errno)),
         }
         file = directory.stamp;
     }
