@@ -98,7 +98,10 @@ fn a_link_to_the_expired_file_of_another_does_not_erase_its_past() {
     on_a_mount(
         r#"
         admin retain cases --for 0; mkdir m/cases/{17,18}; echo evidence >m/cases/17/scan
-        admin snapshot take monday; ln m/cases/{17/scan,18/junk}; rm m/cases/17/scan
+        admin snapshot take monday; ln m/cases/{17/scan,18/junk}
+        ln m/cases/{17/scan,twin}; rm m/cases/17/scan
+        # An erasure of the other name could run beside this one.
+        fails 'erase --force' admin erase cases/twin; rm m/cases/twin
         fails 'under these paths: "/cases/17/scan"' admin erase cases/18 --recursive
         grep evidence m/.snapshots/monday/cases/17/scan
         admin erase cases/18 --recursive --force
@@ -142,9 +145,9 @@ fn it_goes_on_after_a_crash_of_all_replicas_and_needs_no_new_approval() {
         admin retain cases --for 7y; mkdir m/cases/17
         python3 -c '
 import os
-for name in "abcd":
+for name in "abcdefghijklmnopqrstuvwx":
     file = os.open("m/cases/17/" + name, os.O_CREAT | os.O_WRONLY)
-    for block in range(600): os.pwrite(file, b"to be erased", block << 15)'
+    for block in range(100): os.pwrite(file, b"to be erased", block << 15)'
         admin snapshot take monday; admin set dev --admin; admin approvals 2
         fails recorded admin erase cases/17 -r
         who=dev; bftfs-node admin $(keys) erase cases/17 -r &

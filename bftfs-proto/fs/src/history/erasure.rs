@@ -233,8 +233,10 @@ impl Writer<'_> {
             return;
         };
         let (scope, now) = (Scope { until, ..scope }, self.now);
-        let changed = names::changed(self.tree, (ino, &inode));
+        let (unlinked, changed) =
+            (Unlinked::of(self.tree, ino), names::changed(self.tree, (ino, &inode)));
         if scope.is_later(names::made(self.tree, (ino, &inode), until), now)
+            || scope.is_later(unlinked.by_client, now)
             || scope.is_later(changed, now) && !scope.is_forced && !inode.is_directory()
         {
             return;
@@ -256,7 +258,6 @@ impl Writer<'_> {
             self.mark(ino, scope);
         } else if !self.reader().is_surely_held(ino, scope.top) {
             if inode.nlink > 1 {
-                let unlinked = Unlinked::of(self.tree, ino);
                 let unlinked = Unlinked { by_erasure: now, changed, ..unlinked };
                 layout::store(self.tree, &keys::unlinked(ino), &unlinked);
             }

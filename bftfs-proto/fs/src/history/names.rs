@@ -130,14 +130,14 @@ pub(super) fn changed(tree: &Tree, (ino, inode): (Ino, &Inode)) -> Time {
     if inode.ctime == by_erasure { changed } else { inode.ctime }
 }
 
-/// See [`NameVersion::made`], for a file in the snapshot with this number.
+/// When a file in the snapshot with this number was made, or last rewritten, renamed or linked
+/// within its grace.
 pub(super) fn made(tree: &Tree, (ino, inode): (Ino, &Inode), number: u64) -> Time {
     let entry = |key: &[u8]| past::entry(tree, key, number);
     let first = entry(&keys::run(ino, 0)).map(layout::decode).and_then(|it: LastRun| {
         if it.earlier == 0 { Some(it.run) } else { entry(&keys::run(ino, 1)).map(layout::decode) }
     });
-    let made = first.filter(|it: &AuthorRun| it.is_made).map_or(inode.btime, |it| it.time);
-    made.max(Unlinked::of(tree, ino).by_client)
+    first.filter(|it: &AuthorRun| it.is_made).map_or(inode.btime, |it| it.time)
 }
 
 impl Reader<'_> {
@@ -171,7 +171,7 @@ impl Reader<'_> {
                 ino,
                 kind,
                 born: inode.btime,
-                made: made(tree, (ino, &inode), seen),
+                made: made(tree, (ino, &inode), seen).max(Unlinked::of(tree, ino).by_client),
                 changed: changed(tree, (ino, &inode)),
                 links: links(tree, ino),
                 is_erased: tombstone(tree, ino).is_some(),

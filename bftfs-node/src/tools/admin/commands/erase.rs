@@ -81,7 +81,9 @@ impl Plan {
         let covered = || going().filter(|it| is_file(it) && it.made <= asked);
         let snapshots = snapshots(&session.history()?, covered());
         let count = covered().map(|it| it.ino).collect::<BTreeSet<_>>().len();
-        let files = going().filter(|it| is_file(it)).map(|it| it.ino).collect();
+        // Also those with other names, which another erasure may remove first.
+        let files = survey.names.iter().filter(|it| is_file(it) && !it.is_erased);
+        let files = files.map(|it| it.ino).collect();
         let mut warn = |what: &str, all: &[String], separator| {
             warnings
                 .extend((!all.is_empty()).then(|| format!("{what}: {}", some_of(all, separator))));
@@ -103,7 +105,7 @@ impl Plan {
         let others = Vec::from_iter(links.values().flatten().cloned());
         warn("files keep their contents, as they have these names too", &others, ", ");
         let shared = survey.shared(&files)?;
-        warn("it also erases what snapshots have under these paths", &shared, ", ");
+        warn("it can also erase what snapshots have under these paths", &shared, ", ");
         let what = format!(
             "files to erase: {count}. No receipt can have them afterwards, so first make those of \
              the snapshots"
