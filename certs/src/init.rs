@@ -1,5 +1,5 @@
-//! Creates one owner's cluster, also in the place of a former one (decision 0071). That gets another
-//! id, and new keys for replicas and administrators. The former cluster's files are only read.
+//! Creates one owner's cluster, also in the place of a former one (decision 0071). That gets
+//! another id, and new keys for replicas and administrators. The former files are only read.
 
 use std::path::{Path, PathBuf};
 
@@ -62,7 +62,7 @@ pub fn keeps_ca(old: &ClusterFile) -> bool {
 
 /// Creates the directory of one owner's cluster that takes the place of `old`. If it [keeps the
 /// CA](keeps_ca), it also gets the directories of the users that are beside `old`. The
-/// `administrators` are further ones. Without `places`, the replicas are where the former ones were.
+/// `administrators` are further ones. Without `places`, the replicas keep their addresses.
 ///
 /// # Errors
 /// If `dir` has a cluster, if the new file would break a rule, or if the disk fails.

@@ -88,8 +88,8 @@ impl Introductions {
         self.kept.is_new
     }
 
-    /// Due once `file` has the members of the state, and before the journal gets a record: from then
-    /// on, only the file tells that the directory is new.
+    /// Due once `file` has the members of the state, and before the journal gets a record: from
+    /// then on, only the file tells that the directory is new.
     pub(crate) fn begin(&mut self, file: &ClusterFile) -> anyhow::Result<()> {
         let missed = file.replicas.iter().filter(|_| self.has_missed);
         self.kept.first.extend(missed.map(|it| (it.key, UNSEEN)));
@@ -116,25 +116,23 @@ impl Introductions {
         else {
             return;
         };
-        match *message {
-            Message::Introduction { own: theirs, yours } => {
-                self.note_unseen(replica, file);
-                let first = Some(*self.kept.first.entry(key).or_insert(theirs));
-                self.objects.extend(yours.map(|yours| (id, yours != own)));
-                if yours.is_none() && self.save() {
-                    let answer = Message::Introduction { own, yours: first };
-                    links.send(To::One(Principal::Replica(id)), &answer);
-                }
+        if let Message::Introduction { own: theirs, yours } = *message {
+            self.note_unseen(replica, file);
+            let first = Some(*self.kept.first.entry(key).or_insert(theirs));
+            self.objects.extend(yours.map(|yours| (id, yours != own)));
+            if yours.is_none() && self.save() {
+                let answer = Message::Introduction { own, yours: first };
+                links.send(To::One(Principal::Replica(id)), &answer);
             }
-            Message::Status(ref status)
-                if !links.carries(id, &Message::Introduction { own, yours: None }) =>
-            {
-                self.kept.first.entry(key).or_insert(UNSEEN);
-                if replica.is_new() && replica.is_member() {
-                    self.hear_of_votes(id, status, &file.cluster(), ReplicaId(replica.status().id));
-                }
+        } else if let Message::Status(status) = message
+            && !links.carries(id, &Message::Introduction { own, yours: None })
+        {
+            self.kept.first.entry(key).or_insert(UNSEEN);
+            if replica.is_new() && replica.is_member() {
+                self.hear_of_votes(id, status, &file.cluster(), ReplicaId(replica.status().id));
             }
-            _ => return,
+        } else {
+            return;
         }
         self.review(replica, file);
     }

@@ -16,9 +16,9 @@ use crate::operation::HistoryQuestion;
 
 pub(super) fn read(key: &[u8], entry: TreeEntry<'_>) -> Option<()> {
     match key.get(..2)? {
-        keys::TOMBSTONES => keys::file_of(key).and(decoded::<Tombstone>(entry)).map(drop),
+        keys::TOMBSTONES => keys::file_of(key).and_then(|_| decoded::<Tombstone>(entry)).map(drop),
         keys::DROPS => keys::file_of(key).filter(|_| entry.is_empty()).map(drop),
-        keys::UNLINKED => keys::file_of(key).and(decoded::<Unlinked>(entry)).map(drop),
+        keys::UNLINKED => keys::file_of(key).and_then(|_| decoded::<Unlinked>(entry)).map(drop),
         keys::WALKS => {
             let is_sound = keys::depth_of(key)? < 1 << 63
                 && (ROOT.0 + 1..u64::MAX).contains(&decoded::<Walk>(entry)?.directory.0);
