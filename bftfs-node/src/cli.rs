@@ -415,14 +415,7 @@ fn execute(command: Command) -> anyhow::Result<ExitCode> {
         Command::Inspect(look) => inspect(&look)?,
         Command::Verify(look) => return verify(&look),
         Command::Evidence { cluster, data, json, files } => {
-            let listing = evidence::list(&cluster, &data, files)?;
-            match json {
-                true => println!("{}", serde_json::to_string(&listing)?),
-                false => print!("{}", listing.text()),
-            }
-            if !listing.holds() {
-                return Ok(ExitCode::FAILURE);
-            }
+            return print_evidence(&evidence::list(&cluster, &data, files)?, json);
         }
         Command::Admin(admin) => return dispatch::run(admin),
         Command::Refresh(options) => refresh(&options)?,
@@ -445,6 +438,14 @@ fn execute(command: Command) -> anyhow::Result<ExitCode> {
         Command::Status { sockets, .. } => print!("{}", status::status(&sockets)?),
     }
     Ok(ExitCode::SUCCESS)
+}
+
+fn print_evidence(listing: &evidence::Listing, json: bool) -> anyhow::Result<ExitCode> {
+    match json {
+        true => println!("{}", serde_json::to_string(listing)?),
+        false => print!("{}", listing.text()),
+    }
+    Ok(if listing.holds() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 fn inspect(look: &Look) -> anyhow::Result<()> {

@@ -162,7 +162,7 @@ pub(crate) fn run(
     // A replica in a container knows its directory by another path.
     let places = [socket.with_file_name("."), PathBuf::from(&now.purge.data)];
     let data = places.iter().find(|it| it.join("identity").exists());
-    let former = data.map_or(Err(ErrorKind::NotFound.into()), |it| former_data(it));
+    let former = data.map_or_else(|| Err(ErrorKind::NotFound.into()), |it| former_data(it));
     let mut findings = Findings::of(&now, request, &open, shared_with);
     match former {
         Ok(all) => findings.name(

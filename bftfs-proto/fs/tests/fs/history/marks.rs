@@ -158,7 +158,7 @@ impl Story {
         let open = rng.choice(&self.open).copied().unwrap_or(Ino(0));
         match rng.u8(..12) {
             0..4 => {
-                host.order_as(ADMIN, &take(&host.time.to_string(), rng.choice([1, DAY]).unwrap()))
+                host.order_as(ADMIN, &take(&host.time.to_string(), rng.choice([1, DAY]).unwrap()));
             }
             4 => drop(host.by(ADMIN, remove(&[rng.choice(host.snapshots()).unwrap_or(1)]))),
             5 => host.wait(HOUR / 3),
