@@ -3,12 +3,15 @@
 use std::fs;
 use std::io::Read as _;
 use std::process::{Child, Command, Stdio};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use bftfs_dev::{MountGuard, MountMode};
 use rustix::process::Signal;
 
 use crate::lab::with_cluster;
+use crate::timing::HUNG;
 use crate::tools::bash;
 
 /// Reads a counter under a lock of another file, and adds 1 when its input ends.
@@ -42,6 +45,13 @@ fn a_job_goes_on_after_a_long_sleep_unless_another_has_had_its_lock() {
         second?;
 
         bash(lab, "touch a/back; if flock -n c/kept.lock true; then exit 1; fi")?;
+        // The mount looks for the processes in the background, so they must not end before.
+        bash(lab, "touch b/back || true")?;
+        let start = Instant::now();
+        while !fs::read_to_string(overtaken.process().log())?.contains("these processes have") {
+            ensure!(start.elapsed() < HUNG, "the log names no processes");
+            sleep(Duration::from_millis(50));
+        }
         let ends = [kept.wait()?.success(), lost.wait()?.success()];
         ensure!(ends == [true, false], "the jobs' successes: {ends:?}");
         let log = fs::read_to_string(overtaken.process().log())?;
