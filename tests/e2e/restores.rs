@@ -243,7 +243,8 @@ fn each_half_finished_restore_of_0_5_0_is_refused_and_can_begin_again() -> Resul
         certs ca init --like ca.old/restoring.toml --admin second
         cp -a ca.old/replica-0/data/before-restore-0 $r/data; chown -R 900 $r/data
         fails 'has former data' node $r $restore
-        mkdir $r/data/.old; mv $r/data/* $r/data/.old; node $r $restore
+        mkdir $r/data/.old; mv $r/data/* $r/data/.old; chown --reference=$r/data $r/data/.old
+        node $r $restore
         start $r; admin $a readmit | grep alice
     "#;
     run(&format!("{OWNED}{script}"))

@@ -107,7 +107,7 @@ impl Inheritance<'_> {
         let opened = match data::open_read_only(&site(&paths.data), &member.owner) {
             Err(DataError::Foreign { .. } | DataError::Format { .. }) => bail!(
                 "nothing was changed: {data} has former data. Move it away: mkdir {data}/.old && \
-                 mv {data}/* {data}/.old"
+                 mv {data}/* {data}/.old && chown --reference={data} {data}/.old"
             ),
             opened => opened?,
         };
