@@ -39,7 +39,7 @@ const INSTALL: &str = r#"
 
 /// Changes each page of a file through a shared mapping, says so, and keeps the mapping. When
 /// /mnt/flush exists, it has the kernel begin to write back, and removes that file. When
-/// /mnt/chmod exists, it expects an fchmod to fail, and ends.
+/// /mnt/chmod exists, it sets a set-ID bit, which must follow the pages. It expects that to fail.
 const MAPPER: &str = r#"
     #define _GNU_SOURCE
     #include <fcntl.h>
@@ -58,7 +58,7 @@ const MAPPER: &str = r#"
                 sync_file_range(fd, 0, 0, SYNC_FILE_RANGE_WRITE);
                 unlink("/mnt/flush");
             }
-            if (!access("/mnt/chmod", F_OK)) return !fchmod(fd, 0600);
+            if (!access("/mnt/chmod", F_OK)) return !fchmod(fd, 04600);
             usleep(100000);
         }
     }
