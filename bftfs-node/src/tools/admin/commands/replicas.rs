@@ -17,7 +17,7 @@ use bftfs_net::{LinkError, Links};
 use bftfs_node_server::ops::joint_approvals;
 use bftfs_proto::Digest;
 use bftfs_proto::auth::PublicKey;
-use bftfs_proto::config::REPLICAS_MAX;
+use bftfs_proto::config::{CHECKPOINT_INTERVAL_SEQS, REPLICAS_MAX};
 use bftfs_proto::members::Members;
 use bftfs_proto::types::{Principal, ReplicaId};
 use clap::{Args, Subcommand};
@@ -318,9 +318,13 @@ pub(super) fn submit(
     ensure!(file.cluster().replicas.get(replica.0 as usize) == former.as_ref(), OTHER_KEY);
     let (change, started) =
         (Operation::SetReplica { replica, key, address, former }, Instant::now());
+    // The replicas wait for up to an interval of batches after the last change. Each try is one.
+    let mut pauses = (0..CHECKPOINT_INTERVAL_SEQS).map(|_| Duration::ZERO);
     let outcome = loop {
         match request(session, change.clone())? {
-            Err(Errno::EAGAIN) if started.elapsed() < session.timeout => sleep(PERIOD),
+            Err(Errno::EAGAIN) if started.elapsed() < session.timeout => {
+                sleep(pauses.next().unwrap_or(PERIOD));
+            }
             outcome => break outcome,
         }
     };
