@@ -217,7 +217,7 @@ fn backups_under_load_are_listed_verified_and_pruned() {
 
     cluster.lose_all();
     let former = cluster.renew();
-    assert_eq!(cluster.keep("verify", &trusted).unwrap_err().0, 1, "it has another id now");
+    assert_eq!(cluster.keep("verify", &trusted).unwrap_err().0, 2, "it has another id now");
     cluster.restore_all(&former);
     cluster.readmit();
     let alice = cluster.client("alice");

@@ -134,7 +134,9 @@ fn overdue_requests_give_a_faulty_primary_no_time_at_night() {
 #[test]
 #[should_panic(expected = "highest_timeout: 16000")]
 fn control_all_clients_share_one_timeout() {
-    FAULT.set(Some(bftfs_proto::replica::Fault::SharedTimeout));
+    use bftfs_proto::replica::Fault;
+
+    FAULT.set(Some(Fault::SharedTimeout));
     overdue_in_every_view(true, 20 * SECOND);
 }
 
