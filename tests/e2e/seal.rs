@@ -44,6 +44,7 @@ fn no_wrong_copy_is_sealed_and_the_right_one_is_final() {
     run(r#"
         as admin retain cases --for 7y --grace 1h
         mount_as alice a
+        mount_as alice b
         mkdir -p 17/sub/void
         echo text >17/sub/text; ln 17/sub/text 17/hard; ln -s sub/text 17/link
         touch 17/empty $'17/line\nfeed\xff'
@@ -76,10 +77,13 @@ fn no_wrong_copy_is_sealed_and_the_right_one_is_final() {
         umount $c/sub
         grep 'mount point' said
 
-        cp -a 17 a/cases/twin; mkdir a/cases/hidden; mount --bind a/cases/{twin,hidden}
-        keeps 1 'mount point' --source 17 a/cases/hidden || true
-        umount a/cases/hidden
-        grep 'hidden": it is a mount point' said
+        mkdir a/cases/hidden
+        for other in a b; do
+            cp -a 17 $other/cases/twin-$other; mount --bind $other/cases/twin-$other a/cases/hidden
+            keeps 1 'mount point' --source 17 a/cases/hidden || true
+            umount a/cases/hidden
+            grep 'hidden": it is a mount point' said
+        done
 
         keeps 1 'its own source' --source $c $c
         keeps 1 'No such file' --source 17 a/cases/18

@@ -11,10 +11,19 @@ use super::work::Problem;
 
 /// As many as Linux follows in one path.
 const LINKS_MAX: usize = 40;
+const MOUNTED: &str = "it is a mount point";
+
+/// Whether a file is on no mount of a cluster.
+fn is_local(path: &Path) -> bool {
+    ask(path) == Err(Errno::OPNOTSUPP)
+}
+
+fn ask(path: &Path) -> Result<usize, Errno> {
+    lgetxattr(path, RETENTION_XATTR, &mut [0_u8; 0])
+}
 
 /// The path of a retained file, without links. Only those of this machine are followed.
 pub(super) fn resolve(given: &Path) -> Result<PathBuf, Problem> {
-    let ask = |path: &Path| lgetxattr(path, RETENTION_XATTR, &mut [0_u8; 0]);
     let mut path = absolute(given).map_err(Problem::at(given))?;
     for _ in 0..LINKS_MAX {
         // A slash at the end would have a link followed.
@@ -28,7 +37,7 @@ pub(super) fn resolve(given: &Path) -> Result<PathBuf, Problem> {
             };
             return Err(Problem::wrong(&path, why));
         };
-        if ask(link) != Err(Errno::OPNOTSUPP) {
+        if !is_local(link) {
             return Err(Problem::wrong(link, "it is a symbolic link, which any writer can make"));
         }
         let rest = path.strip_prefix(link).expect("it is an ancestor");
@@ -44,7 +53,9 @@ pub(super) fn check_path(path: &Path, mut file: Stamp) -> Result<(), Problem> {
         let Some(above) = below.parent() else { break };
         let directory = Opened::stored(above)?;
         if directory.stamp.id.0 != file.id.0 {
-            break;
+            // Another mount of the cluster has another device.
+            let hides_name = !above.ancestors().all(is_local);
+            return if hides_name { Err(Problem::wrong(below, MOUNTED)) } else { Ok(()) };
         }
         // `..` has no name, and is never in another place.
         let found = below.file_name().map_or(Ok(file), |name| Ok(directory.look_up(name)?.stamp));
@@ -53,7 +64,7 @@ pub(super) fn check_path(path: &Path, mut file: Stamp) -> Result<(), Problem> {
             Ok(_) => {
                 return Err(Problem::wrong(below, "it was renamed or replaced; run this again"));
             }
-            Err(Errno::XDEV) => return Err(Problem::wrong(below, "it is a mount point")),
+            Err(Errno::XDEV) => return Err(Problem::wrong(below, MOUNTED)),
             Err(errno) => return Err(Problem::at(below)(errno)),
         }
         file = directory.stamp;
