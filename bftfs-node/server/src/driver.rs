@@ -310,7 +310,10 @@ impl Driver {
                 self.watch.hear(self.clock.now().mono, id.0, &message);
             }
             Event::Message(from @ Principal::Replica(id), message)
-                if matches!(*message, Message::Introduction { .. } | Message::Status(_)) =>
+                if matches!(
+                    *message,
+                    Message::Introduction { .. } | Message::Status(_) | Message::ViewChange(_)
+                ) =>
             {
                 let file = self.members.file();
                 self.introductions.hear(id, &message, &mut self.replica, file, &self.links);

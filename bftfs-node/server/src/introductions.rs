@@ -20,7 +20,7 @@ use bftfs_net::Links;
 use bftfs_proto::auth::PublicKey;
 use bftfs_proto::config::{Cluster, quorum};
 use bftfs_proto::engine::{Record, To};
-use bftfs_proto::message::{Message, SlotStatus, Status};
+use bftfs_proto::message::{Message, SlotStatus};
 use bftfs_proto::types::{Principal, ReplicaId, Seq, View};
 use bftfs_proto::{Digest, codec};
 use serde::{Deserialize, Serialize};
@@ -102,7 +102,7 @@ impl Introductions {
         links.send(to, &Message::Introduction { own: self.kept.own, yours: None });
     }
 
-    /// Takes an introduction or a STATUS, and answers the former.
+    /// Takes an introduction, a STATUS or a VIEW-CHANGE, and answers the first.
     pub(crate) fn hear(
         &mut self,
         id: ReplicaId,
@@ -124,38 +124,18 @@ impl Introductions {
                 let answer = Message::Introduction { own, yours: first };
                 links.send(To::One(Principal::Replica(id)), &answer);
             }
-        } else if let Message::Status(status) = message
-            && !links.carries(id, &Message::Introduction { own, yours: None })
-        {
+        } else if !links.carries(id, &Message::Introduction { own, yours: None }) {
             self.kept.first.entry(key).or_insert(UNSEEN);
             if replica.is_new() && replica.is_member() {
-                self.hear_of_votes(id, status, &file.cluster(), ReplicaId(replica.status().id));
+                let me = ReplicaId(replica.status().id);
+                if let Some(objects) = shows_votes(id, message, &file.cluster(), me) {
+                    *self.objects.entry(id).or_default() |= objects;
+                }
             }
         } else {
             return;
         }
         self.review(replica, file);
-    }
-
-    /// Release 0.5.0 only shows whether anybody has voted since this key became a member.
-    fn hear_of_votes(&mut self, id: ReplicaId, status: &Status, cluster: &Cluster, me: ReplicaId) {
-        let change = cluster.members.last_change();
-        let has_come = change.is_some_and(|it| it.replica == me && it.key != it.former.key);
-        let (begun, view) =
-            if has_come { (cluster.begun(), cluster.first_view()) } else { (Seq(0), View(0)) };
-        let earlier = usize::try_from(begun.0.saturating_sub(status.executed.0));
-        let slots = earlier.ok().and_then(|it| status.slots.get(it..)).unwrap_or_default();
-        let shows_votes = status.executed > begun
-            || status.recovery_bounds.is_some()
-            || slots.iter().any(|slot| *slot >= SlotStatus::Prepared);
-        // It shows no votes of earlier views. But a founding may have changed its view in vain.
-        let may_hide = status.view > view && !slots.is_empty();
-        // With fewer than four replicas, no recovery could end.
-        if shows_votes && !(has_come && cluster.f() == 0) {
-            self.objects.insert(id, true);
-        } else if !may_hide || self.objects.values().any(|objects| !objects) {
-            self.objects.entry(id).or_insert(false);
-        }
     }
 
     /// A later machine or disk has the place of one that may have known their numbers.
@@ -200,46 +180,105 @@ impl Introductions {
     }
 }
 
+/// Whether a peer that runs 0.5.0 shows that anybody has voted since the key of `me` became a
+/// member. `None` if this message does not tell.
+fn shows_votes(from: ReplicaId, said: &Message, cluster: &Cluster, me: ReplicaId) -> Option<bool> {
+    let change = cluster.members.last_change();
+    let has_come = change.is_some_and(|it| it.replica == me && it.key != it.former.key);
+    let (begun, first) =
+        if has_come { (cluster.begun(), cluster.first_view()) } else { (Seq(0), View(0)) };
+    // A batch that a peer has accepted from this key is its vote, too.
+    let is_own = |view| cluster.primary(view) == me;
+    let shows = if let Message::Status(status) = said {
+        let earlier = usize::try_from(begun.0.saturating_sub(status.executed.0));
+        let slots = earlier.ok().and_then(|it| status.slots.get(it..)).unwrap_or_default();
+        let least = if is_own(status.view) { SlotStatus::Accepted } else { SlotStatus::Prepared };
+        let shows = status.executed > begun
+            || status.recovery_bounds.is_some()
+            || slots.iter().any(|slot| *slot >= least);
+        // It shows no votes of earlier views. Until the next begins, its VIEW-CHANGE does.
+        let may_hide = status.view > first && !slots.is_empty();
+        (shows || !may_hide || status.active).then_some(shows || may_hide)?
+    } else if let Message::ViewChange(change) = said
+        && change.replica == from
+    {
+        let proposed = change.accepted.iter().filter(|vote| is_own(vote.view));
+        change.stable > begun || change.prepared.iter().chain(proposed).any(|vote| vote.seq > begun)
+    } else {
+        return None;
+    };
+    // With fewer than four replicas, no recovery could end.
+    Some(shows && !(has_come && cluster.f() == 0))
+}
+
 #[cfg(test)]
 mod tests {
+    use bftfs_proto::auth::Signature;
     use bftfs_proto::members::{Change, Former};
+    use bftfs_proto::message::{Status, ViewChange, Vote};
 
     use super::*;
 
-    /// What replica 2 of four makes of a STATUS of release 0.5.0.
-    fn objects(has_come: bool, executed: u64, views: u64, slots: &[SlotStatus]) -> Option<bool> {
+    const PEER: ReplicaId = ReplicaId(1);
+    const ME: ReplicaId = ReplicaId(2);
+
+    fn cluster(has_come: bool) -> Cluster {
         let keys = (0..4).map(|id| PublicKey([id; 32])).collect();
-        let (mut cluster, me) = (Cluster::new(Digest::ZERO, keys, BTreeMap::new()), ReplicaId(2));
+        let mut cluster = Cluster::new(Digest::ZERO, keys, BTreeMap::new());
         if has_come {
             let former = Former { key: Some(PublicKey([2; 32])), until: Seq(5) };
             let (key, address) = (Some(PublicKey([9; 32])), ([127, 0, 0, 1], 1).into());
-            cluster.members.change(&Change { replica: me, key, address, former });
+            cluster.members.change(&Change { replica: ME, key, address, former });
         }
-        let status = Status {
-            view: View(cluster.first_view().0 + views),
-            active: false,
-            suspects: false,
-            recovery_bounds: None,
-            stable: cluster.begun(),
-            executed: Seq(cluster.begun().0 + executed),
-            slots: slots.to_vec(),
-        };
-        let dir = tempfile::tempdir().unwrap();
-        let mut asking =
-            Introductions::open(dir.path(), &[0; 32], &Remains::default(), false).unwrap();
-        asking.hear_of_votes(ReplicaId(0), &status, &cluster, me);
-        asking.objects.get(&ReplicaId(0)).copied()
+        cluster
     }
 
     #[test]
-    fn a_peer_of_0_5_0_agrees_only_if_it_shows_no_vote_since_the_key_came() {
-        for has_come in [false, true] {
-            assert_eq!(objects(has_come, 0, 0, &[SlotStatus::Accepted]), Some(false));
-            assert_eq!(objects(has_come, 0, 1, &[]), Some(false));
-            assert_eq!(objects(has_come, 1, 0, &[]), Some(true));
+    fn a_status_of_0_5_0_agrees_only_if_it_shows_no_vote_since_the_key_came() {
+        use SlotStatus::{Accepted, Empty, Prepared};
+        for cluster in [false, true].map(cluster) {
+            let objects = |executed, (views, active), slots: &[SlotStatus]| {
+                let status = Status {
+                    view: View(cluster.first_view().0 + views),
+                    active,
+                    suspects: false,
+                    recovery_bounds: None,
+                    stable: cluster.begun(),
+                    executed: Seq(cluster.begun().0 + executed),
+                    slots: slots.to_vec(),
+                };
+                shows_votes(PEER, &Message::Status(status), &cluster, ME)
+            };
+            assert_eq!(objects(0, (0, true), &[Accepted]), Some(false));
+            assert_eq!(objects(0, (1, false), &[]), Some(false));
+            assert_eq!(objects(1, (0, true), &[]), Some(true));
             // After a restart, it has executed nothing until a quorum is back.
-            assert_eq!(objects(has_come, 0, 0, &[SlotStatus::Prepared]), Some(true));
-            assert_eq!(objects(has_come, 0, 1, &[SlotStatus::Empty]), None);
+            assert_eq!(objects(0, (0, true), &[Prepared]), Some(true));
+            assert_eq!(objects(0, (1, false), &[Empty]), None);
+            assert_eq!(objects(0, (1, true), &[Empty]), Some(true));
+            assert_eq!(objects(0, (2, false), &[Accepted]), Some(true), "its own proposal");
         }
+    }
+
+    #[test]
+    fn a_view_change_of_0_5_0_shows_the_votes_of_earlier_views() {
+        let objects = |from, prepared: &[u64], accepted: &[u64]| {
+            let vote = |view: &u64| Vote { view: View(*view), seq: Seq(1), digest: Digest::ZERO };
+            let change = ViewChange {
+                replica: PEER,
+                view: View(3),
+                stable: Seq(0),
+                certificate: Vec::new(),
+                prepared: prepared.iter().map(vote).collect(),
+                accepted: accepted.iter().map(vote).collect(),
+                chosen: Vec::new(),
+                signature: Signature::NONE,
+            };
+            shows_votes(from, &Message::ViewChange(change), &cluster(false), ME)
+        };
+        assert_eq!(objects(PEER, &[], &[0]), Some(false), "a founding has lacked its quorum");
+        assert_eq!(objects(PEER, &[0], &[0]), Some(true));
+        assert_eq!(objects(PEER, &[], &[2]), Some(true), "its own proposal");
+        assert_eq!(objects(ReplicaId(0), &[], &[]), None, "it was passed on");
     }
 }
