@@ -176,7 +176,8 @@ fn a_replica_whose_restored_state_is_damaged_does_not_start_with_an_empty_one() 
     cluster.restore(3, &cluster.backups(), &former).unwrap();
     let pack = cluster.data(3).join("store/0000000001.pack");
     let mut bytes = fs::read(&pack).unwrap();
-    let at = bytes.windows(14).position(|name| name == b"a name to find").unwrap();
+    // Closing the state has written this block again.
+    let at = bytes.windows(14).rposition(|name| name == b"a name to find").unwrap();
     bytes[at] ^= 1;
     fs::write(pack, bytes).unwrap();
     let mut command = Command::new("timeout");
