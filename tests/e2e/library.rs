@@ -1,5 +1,6 @@
 //! The library for programs, beside a mount with the default options and a local directory.
 
+mod costs;
 mod locks;
 mod long;
 mod open;

@@ -17,6 +17,8 @@ use bftfs_fs::{
 };
 use bytes::Bytes;
 
+use crate::ClientReport;
+
 use session::Session;
 
 pub use error::{Cause, ConnectError, FileError};
@@ -247,6 +249,12 @@ impl Files {
         Ok(self.session.connection.ask(self.call_of(operation))??)
     }
 
+    /// The statistics of this session, such as the number of its ordered operations.
+    #[must_use]
+    pub fn report(&self) -> ClientReport {
+        self.session.client.report()
+    }
+
     fn call_of(&self, operation: Operation) -> Call {
         Call { credentials: self.who.clone(), operation }
     }
@@ -258,10 +266,7 @@ impl Files {
 
     fn put(&self, path: &Path, data: &[u8], append: bool) -> Result<(), FileError> {
         let put = || {
-            let (parent, name) = self.place_of_file(path)?;
-            let (mode, exclusive, mask, truncate) = (FILE_MODE, false, access::WRITE, !append);
-            let create = Operation::Create { parent, name, mode, exclusive, mask, truncate };
-            let ino = attributes_in(self.change(create))?.ino;
+            let ino = self.find_or_create(path, append)?;
             let bytes = write_bytes_max(&self.who);
             for (offset, part) in (0..).step_by(bytes).zip(data.chunks(bytes)) {
                 let data = Bytes::copy_from_slice(part);
@@ -270,6 +275,22 @@ impl Files {
             Ok(())
         };
         put().map_err(FileError::about("write", path))
+    }
+
+    /// The file to write to, which is emptied unless `append` is set.
+    fn find_or_create(&self, path: &Path, append: bool) -> Result<Ino, Cause> {
+        // A change that has timed out may yet take the name away. Only a create waits for that.
+        let may_look = append && !self.session.connection.files(|files| files.has_late_changes());
+        let ((parent, name), found) = self.place_of_file(path)?;
+        let (mode, exclusive, mask, truncate) = (FILE_MODE, false, access::WRITE, !append);
+        if let Some(Attributes { ino, kind: FileType::Regular, .. }) = found.filter(|_| may_look) {
+            match self.ask(Operation::Open { ino, mask, truncate }) {
+                Err(Cause::Refused(Errno::ESTALE)) => {}
+                opened => return opened.map(|_| ino),
+            }
+        }
+        let create = Operation::Create { parent, name, mode, exclusive, mask, truncate };
+        Ok(attributes_in(self.change(create))?.ino)
     }
 
     /// Finds a file and checks the rights in `mask`.

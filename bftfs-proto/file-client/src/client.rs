@@ -191,6 +191,13 @@ impl FileClient {
         self.session.is_stopped(uid)
     }
 
+    /// Whether a change that has timed out or was cancelled may still be executed. The next change
+    /// waits for that, but no read does.
+    #[must_use]
+    pub fn has_late_changes(&self) -> bool {
+        self.session.has_late_changes()
+    }
+
     /// The number of files that are open, without directories.
     #[must_use]
     pub fn open_files(&self) -> usize {

@@ -112,7 +112,7 @@ impl Files {
         let (mask, truncate, exclusive) = (options.mask()?, options.truncate, options.create_new);
         if options.create || exclusive {
             let (parent, name) =
-                if exclusive { self.place_of_new_file(path) } else { self.place_of_file(path) }?;
+                if exclusive { self.place_of_new_file(path)? } else { self.place_of_file(path)?.0 };
             let mode = options.mode.unwrap_or(FILE_MODE);
             return Ok(Operation::Create { parent, name, mode, exclusive, mask, truncate });
         }

@@ -13,6 +13,9 @@ const LINKS_MAX: u32 = 40;
 /// The longest path, in bytes, as on Linux.
 const PATH_BYTES_MAX: usize = 4095;
 
+/// A directory, and a name in it.
+type Name = (Ino, Bytes);
+
 pub(super) fn is_dots(name: &[u8]) -> bool {
     name == b"." || name == b".."
 }
@@ -28,7 +31,7 @@ pub(super) struct Place {
 
 impl Place {
     /// The directory and the name in it, or else this error.
-    pub(super) fn named(self, errno: Errno) -> Result<(Ino, Bytes), Cause> {
+    pub(super) fn named(self, errno: Errno) -> Result<Name, Cause> {
         Ok((self.directory, self.name.ok_or(errno)?))
     }
 }
@@ -47,20 +50,23 @@ impl Files {
         Walk::new(self).place(path.as_os_str().as_bytes())
     }
 
-    /// The directory and name of the file that a path leads to, or would if it were created.
-    /// EINVAL for a pipe, a socket or a device.
-    pub(super) fn place_of_file(&self, path: &Path) -> Result<(Ino, Bytes), Cause> {
+    /// The directory and name of the file that a path leads to, or would if it were created, and
+    /// that file if it exists. EINVAL for a pipe, a socket or a device.
+    pub(super) fn place_of_file(&self, path: &Path) -> Result<(Name, Option<Attributes>), Cause> {
         let mut walk = Walk::new(self);
         let place = walk.place(path.as_os_str().as_bytes())?;
         let (place, found) = walk.follow(place, Self::look_up)?;
         if found.is_some_and(|it| !matches!(it.kind, FileType::Regular | FileType::Directory)) {
             return Err(Errno::EINVAL.into());
         }
-        if place.is_slashed { Err(Errno::EISDIR.into()) } else { place.named(Errno::EISDIR) }
+        if place.is_slashed {
+            return Err(Errno::EISDIR.into());
+        }
+        Ok((place.named(Errno::EISDIR)?, found))
     }
 
-    /// The same for a name that has to be free. A symbolic link there is not followed.
-    pub(super) fn place_of_new_file(&self, path: &Path) -> Result<(Ino, Bytes), Cause> {
+    /// The directory and a name that has to be free. A symbolic link there is not followed.
+    pub(super) fn place_of_new_file(&self, path: &Path) -> Result<Name, Cause> {
         let place = self.place(path)?;
         if place.is_slashed { Err(Errno::EISDIR.into()) } else { place.named(Errno::EEXIST) }
     }

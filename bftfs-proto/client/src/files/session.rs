@@ -22,7 +22,7 @@ const RENEWAL_NANOS: u64 = SESSION_NANOS / 4;
 
 #[derive(Debug)]
 pub(super) struct Session {
-    client: ClientHandle,
+    pub(super) client: ClientHandle,
     pub(super) connection: Connection,
     is_subscribed: AtomicBool,
 }

@@ -190,6 +190,10 @@ impl Session {
         handle.is_some_and(|handle| self.locks.losses(handle.ino) > handle.lost_locks)
     }
 
+    pub(super) fn has_late_changes(&self) -> bool {
+        self.timeouts.are_open() || self.order.is_running(&Key::Cancelled)
+    }
+
     pub(super) fn is_stopped(&self, uid: u32) -> bool {
         self.locks.forfeits.stop(uid)
     }

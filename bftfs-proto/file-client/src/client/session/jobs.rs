@@ -264,8 +264,7 @@ impl Step<'_> {
         if job.appended.is_awaited() {
             return self.await_appends(job);
         }
-        let may_overtake =
-            self.session.timeouts.are_open() || self.session.order.is_running(&Key::Cancelled);
+        let may_overtake = self.session.has_late_changes();
         if may_overtake && !job.is_fenced && !self.session.breaks(FileFault::NoFence) {
             let (changes, waiter) = (is_change(&job.call.operation), Waiter::Job(job.ticket));
             if changes && self.session.order.wait(&Key::Cancelled, job.number, waiter) {

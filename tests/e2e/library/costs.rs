@@ -1,0 +1,62 @@
+//! The requests that calls of the library take.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use bftfs_client::{Cause, Credentials, Errno, FileError, Files, Operation};
+use bftfs_dev::wait_until;
+use bftfs_fs::SetAttributes;
+use rustix::process::Signal;
+
+use super::{cause, connect};
+use crate::lab::with_cluster;
+use crate::timing::{HUNG, bound};
+
+/// The ordered operations that some calls take.
+fn ordered(files: &Files, calls: impl FnOnce() -> Result<(), FileError>) -> Result<u64> {
+    let before = files.report().operations.ordered;
+    calls()?;
+    Ok(files.report().operations.ordered - before)
+}
+
+#[test]
+fn an_append_to_a_file_that_exists_takes_one_ordered_operation() {
+    with_cluster(4, |lab| {
+        let (files, other) = (connect(lab)?, connect(lab)?);
+        files.append("f", "a")?;
+        // A read that meets a change is ordered too, now and then.
+        let count = ordered(&files, || (0..20).try_for_each(|_| files.append("f", "b")))?;
+        assert!((20..30).contains(&count), "{count}");
+
+        other.rename("f", "old")?;
+        files.append("f", "c")?;
+        assert_eq!((files.read("f")?, files.read("old")?.len()), (b"c".into(), 21));
+
+        // The replicas let an owner write whatever the mode is: only the open checks that.
+        let set = SetAttributes { mode: Some(0o444), uid: Some(7), ..SetAttributes::default() };
+        other.ask(Operation::Setattr { ino: other.metadata("f")?.ino, set, open: false })?;
+        let owner = files.as_user(Credentials { uid: 7, gid: 7, groups: Vec::new() });
+        assert_eq!(cause(owner.append("f", "d")), Some(Errno::EACCES.into()));
+        Ok(())
+    });
+}
+
+#[test]
+fn an_append_after_a_change_that_has_timed_out_does_not_rely_on_a_lookup() {
+    with_cluster(1, |lab| {
+        let ([cluster, certificate, key], replica) =
+            (lab.cluster.client_files("admin"), lab.cluster.replica(0)?);
+        let timeout = bound(Duration::from_secs(3)).min(Duration::from_secs(8));
+        let files = Files::connect_with_timeout(cluster, certificate, key, timeout)?;
+        ["f", "g"].iter().try_for_each(|name| files.write(name, ""))?;
+        let before = files.report().operations.ordered;
+        replica.signal(Signal::STOP)?;
+        let removed = files.remove_file("g");
+        replica.signal(Signal::CONT)?;
+        assert!(matches!(cause(removed), Some(Cause::NoAnswer(_))));
+        assert!(wait_until(HUNG, || files.report().operations.ordered > before));
+        let count = ordered(&files, || files.append("f", "a"))?;
+        assert!(count >= 3, "a fence, a create and the write are not {count}");
+        Ok(())
+    });
+}
