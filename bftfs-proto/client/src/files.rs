@@ -4,6 +4,7 @@ mod error;
 mod file;
 mod open;
 mod paths;
+mod reads;
 mod session;
 
 use std::path::Path;
@@ -12,7 +13,7 @@ use std::time::Duration;
 
 use bftfs_file_client::{FileCall, write_bytes_max};
 use bftfs_fs::{
-    Attributes, Call, Credentials, DirectoryEntry, Errno, FileType, Ino, Operation, READ_BYTES_MAX,
+    Attributes, Call, Credentials, DirectoryEntry, Errno, FileType, Ino, Operation,
     READDIR_BYTES_MAX, RenameMode, Response, Touch, access,
 };
 use bytes::Bytes;
@@ -110,22 +111,7 @@ impl Files {
         length: u64,
     ) -> Result<Vec<u8>, FileError> {
         let path = path.as_ref();
-        let read = || {
-            let (ino, mut contents) = (self.find_for(path, access::READ)?, Vec::new());
-            loop {
-                let done = contents.len() as u64;
-                let length = u32::try_from(length - done).unwrap_or(u32::MAX).min(READ_BYTES_MAX);
-                let offset = offset.saturating_add(done);
-                let read = Operation::Read { ino, offset, length, touch: TOUCH };
-                let Response::Data(data) = self.ask(read)? else { return Err(Cause::Unexpected) };
-                let data = data.to_bytes();
-                contents.extend_from_slice(&data);
-                if data.len() < READ_BYTES_MAX as usize {
-                    return Ok(contents);
-                }
-            }
-        };
-        read().map_err(FileError::about("read", path))
+        self.read_range(path, offset, length).map_err(FileError::about("read", path))
     }
 
     /// Replaces the contents of a file, or creates it with mode 644. Others may see it empty or
@@ -153,7 +139,7 @@ impl Files {
     pub fn list(&self, path: impl AsRef<Path>) -> Result<Vec<DirectoryEntry>, FileError> {
         let path = path.as_ref();
         let list = || {
-            let (ino, mut all) = (self.find_for(path, access::READ)?, Vec::<DirectoryEntry>::new());
+            let (ino, mut all) = (self.find_readable(path)?.ino, Vec::<DirectoryEntry>::new());
             loop {
                 let (cookie, bytes_max) = (all.last().map_or(0, |it| it.cookie), READDIR_BYTES_MAX);
                 let list = Operation::Readdir { ino, cookie, bytes_max, plus: false, touch: TOUCH };
@@ -293,10 +279,9 @@ impl Files {
         Ok(attributes_in(self.change(create))?.ino)
     }
 
-    /// Finds a file and checks the rights in `mask`.
-    fn find_for(&self, path: &Path, mask: u8) -> Result<Ino, Cause> {
-        let ino = self.find(path)?.ino;
-        self.ask(Operation::Open { ino, mask, truncate: false }).map(|_| ino)
+    /// Finds a file and checks the right to read it.
+    fn find_readable(&self, path: &Path) -> Result<Attributes, Cause> {
+        self.attributes(open_to_read(self.find(path)?.ino))
     }
 
     fn look_up(&self, parent: Ino, name: &Bytes) -> Result<Attributes, Cause> {
@@ -317,6 +302,15 @@ impl Files {
     fn attributes(&self, operation: Operation) -> Result<Attributes, Cause> {
         attributes_in(self.ask(operation))
     }
+}
+
+const fn open_to_read(ino: Ino) -> Operation {
+    Operation::Open { ino, mask: access::READ, truncate: false }
+}
+
+fn data_in(answer: Result<Response, Cause>) -> Result<Bytes, Cause> {
+    let Response::Data(data) = answer? else { return Err(Cause::Unexpected) };
+    Ok(data.to_bytes())
 }
 
 fn attributes_in(answer: Result<Response, Cause>) -> Result<Attributes, Cause> {

@@ -1,9 +1,10 @@
 //! The requests that calls of the library take.
 
+use std::thread;
 use std::time::Duration;
 
-use anyhow::Result;
-use bftfs_client::{Cause, Credentials, Errno, FileError, Files, Operation};
+use anyhow::{Context as _, Result};
+use bftfs_client::{Cause, ClientReport, Credentials, Errno, FileError, Files, Operation};
 use bftfs_dev::wait_until;
 use bftfs_fs::SetAttributes;
 use rustix::process::Signal;
@@ -11,6 +12,19 @@ use rustix::process::Signal;
 use super::{cause, connect};
 use crate::lab::with_cluster;
 use crate::timing::{HUNG, bound};
+
+const MIB: usize = 1 << 20;
+
+fn random(bytes: usize) -> Vec<u8> {
+    let mut data = vec![0; bytes];
+    fastrand::Rng::with_seed(1).fill(&mut data);
+    data
+}
+
+fn reads_under_way(files: &Files) -> u64 {
+    let ClientReport { operations, cache, .. } = files.report();
+    cache.map_or(0, |it| it.misses).saturating_sub(operations.reads + operations.fallbacks)
+}
 
 /// The ordered operations that some calls take.
 fn ordered(files: &Files, calls: impl FnOnce() -> Result<(), FileError>) -> Result<u64> {
@@ -57,6 +71,46 @@ fn an_append_after_a_change_that_has_timed_out_does_not_rely_on_a_lookup() {
         assert!(wait_until(HUNG, || files.report().operations.ordered > before));
         let count = ordered(&files, || files.append("f", "a"))?;
         assert!(count >= 3, "a fence, a create and the write are not {count}");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_large_read_finds_its_pieces_fetched_ahead_and_fetches_none_beyond_its_end() {
+    with_cluster(4, |lab| {
+        let (writer, data) = (connect(lab)?, random(24 * MIB + 5));
+        writer.write("f", &data)?;
+        // Returns how many bytes a new session keeps of a range, and the most reads at one time.
+        let read = |offset: usize, length: usize| -> Result<(u64, u64)> {
+            let files = connect(lab)?;
+            let (found, most) = thread::scope(|scope| {
+                let reader = scope.spawn(|| files.read_at("f", offset as u64, length as u64));
+                let mut most = 0;
+                while !reader.is_finished() {
+                    most = most.max(reads_under_way(&files));
+                    thread::sleep(Duration::from_micros(200));
+                }
+                (reader.join().expect("it does not panic"), most)
+            });
+            assert!(found? == data[offset..data.len().min(offset + length)], "from {offset} on");
+            Ok((files.report().cache.context("it caches")?.bytes, most))
+        };
+        let (_, most) = read(0, 25 * MIB)?;
+        assert!(most > 1, "{most}");
+        let (bytes, _) = read(0, 4 * MIB)?;
+        assert!(bytes < 5 * MIB as u64, "{bytes}");
+        read(MIB + 7, 9 * MIB + 1)?;
+        read(21 * MIB - 1, 9 * MIB)?;
+
+        let files = connect(lab)?;
+        let grown = thread::scope(|scope| {
+            let reader = scope.spawn(|| files.read("f"));
+            while !reader.is_finished() {
+                writer.append("f", "+")?;
+            }
+            reader.join().expect("it does not panic")
+        })?;
+        assert!(grown.starts_with(&data) && grown[data.len()..].iter().all(|byte| *byte == b'+'));
         Ok(())
     });
 }

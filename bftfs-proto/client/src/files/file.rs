@@ -4,14 +4,16 @@ mod locks;
 mod stream;
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-use bftfs_file_client::{FileCall, OpenId, write_bytes_max};
+use bftfs_file_client::{FileCall, OpenId, ReadPolicy, write_bytes_max};
 use bftfs_fs::{Attributes, Errno, Ino, Operation, READ_BYTES_MAX, Response, SetAttributes};
 use bftfs_proto::client::Failure;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::{Cause, FileError, Files, OpenOptions, TOUCH, attributes_in};
+use super::session::policy;
+use super::{Cause, FileError, Files, OpenOptions, TOUCH, attributes_in, data_in};
 
 pub use locks::LockMode;
 
@@ -146,11 +148,21 @@ impl File {
 
     fn read_part(&self, part: &mut [u8], offset: u64) -> Result<usize, Cause> {
         let length = u32::try_from(part.len()).unwrap_or(READ_BYTES_MAX);
-        let read = FileCall::Read { open: self.open, offset, length, touch: TOUCH };
-        let Response::Data(data) = self.call(read)? else { return Err(Cause::Unexpected) };
-        let data = data.to_bytes();
+        let data = self.read_piece(offset, length, usize::MAX)?;
         part.get_mut(..data.len()).ok_or(Cause::Unexpected)?.copy_from_slice(&data);
         Ok(data.len())
+    }
+
+    /// Reads up to a mebibyte, and has at most so many further ones read `ahead`.
+    pub(super) fn read_piece(
+        &self,
+        offset: u64,
+        length: u32,
+        ahead: usize,
+    ) -> Result<Bytes, Cause> {
+        let read = FileCall::Read { open: self.open, offset, length, touch: TOUCH };
+        let policy = ReadPolicy { pieces_ahead: ahead.min(policy().pieces_ahead), ..policy() };
+        data_in(self.files.session.start(read, policy).wait(Duration::MAX))
     }
 
     /// Writes all of `data`. Returns the offset after it.

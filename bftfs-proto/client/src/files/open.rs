@@ -101,8 +101,19 @@ impl Files {
     }
 
     fn open_once(&self, path: &Path, options: OpenOptions) -> Result<File, Cause> {
-        let call = self.call_of(self.operation_to_open(path, options)?);
+        let operation = self.operation_to_open(path, options)?;
         self.session.subscribe()?;
+        self.open_by(path, operation, options)
+    }
+
+    /// Unless the session has subscribed, the file does not outlast its removal by another client.
+    pub(super) fn open_by(
+        &self,
+        path: &Path,
+        operation: Operation,
+        options: OpenOptions,
+    ) -> Result<File, Cause> {
+        let call = self.call_of(operation);
         let (open, writes) = (self.session.connection.new_handle(), options.writes());
         let found = attributes_in(self.session.call(FileCall::Open { open, call, writes }))?;
         Ok(File::new(self.clone(), path, (open, found.ino), options))

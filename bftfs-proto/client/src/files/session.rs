@@ -6,7 +6,7 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use bftfs_file_client::{FileCall, FileClient, ReadPolicy};
-use bftfs_fs::Response;
+use bftfs_fs::{Outcome, Response};
 use bftfs_proto::client::Failure;
 use bftfs_proto::config::SESSION_NANOS;
 
@@ -65,12 +65,36 @@ impl Session {
 
     /// The same, but cancels it after `limit`. It may succeed all the same.
     pub(super) fn call_within(&self, call: FileCall, limit: Duration) -> Result<Response, Cause> {
-        let policy = ReadPolicy { caches: true, ..ReadPolicy::default() };
+        self.start(call, policy()).wait(limit)
+    }
+
+    /// Begins a call.
+    pub(super) fn start(&self, call: FileCall, policy: ReadPolicy) -> Started<'_> {
         let (done, end) = mpsc::channel();
         let ticket = self.connection.start((call, policy), move |result| drop(done.send(result)));
-        let result = end.recv_timeout(limit).or_else(|_| {
-            self.connection.withdraw(ticket);
-            end.recv()
+        Started { connection: &self.connection, ticket, end }
+    }
+}
+
+/// How the calls of programs read.
+pub(super) fn policy() -> ReadPolicy {
+    ReadPolicy { caches: true, ..ReadPolicy::default() }
+}
+
+/// A call under way.
+#[must_use]
+pub(super) struct Started<'a> {
+    connection: &'a Connection,
+    ticket: u64,
+    end: mpsc::Receiver<Result<Outcome, Failure>>,
+}
+
+impl Started<'_> {
+    /// Waits for its end, and cancels it after `limit`.
+    pub(super) fn wait(self, limit: Duration) -> Result<Response, Cause> {
+        let result = self.end.recv_timeout(limit).or_else(|_| {
+            self.connection.withdraw(self.ticket);
+            self.end.recv()
         });
         Ok(result.unwrap_or(Err(Failure::Deadline))??)
     }
