@@ -6,12 +6,13 @@ mod open;
 mod paths;
 mod reads;
 mod session;
+mod writes;
 
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bftfs_file_client::{FileCall, write_bytes_max};
+use bftfs_file_client::FileCall;
 use bftfs_fs::{
     Attributes, Call, Credentials, DirectoryEntry, Errno, FileType, Ino, Operation,
     READDIR_BYTES_MAX, RenameMode, Response, Touch, access,
@@ -253,12 +254,8 @@ impl Files {
     fn put(&self, path: &Path, data: &[u8], append: bool) -> Result<(), FileError> {
         let put = || {
             let ino = self.find_or_create(path, append)?;
-            let bytes = write_bytes_max(&self.who);
-            for (offset, part) in (0..).step_by(bytes).zip(data.chunks(bytes)) {
-                let data = Bytes::copy_from_slice(part);
-                self.change(Operation::Write { ino, offset, append, data })?;
-            }
-            Ok(())
+            let call = |write| FileCall::Plain(self.call_of(write));
+            self.write_parts((ino, 0, append), data, call).map(drop)
         };
         put().map_err(FileError::about("write", path))
     }

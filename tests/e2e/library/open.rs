@@ -85,10 +85,12 @@ fn reads_writes_and_seeks_do_what_they_do_in_a_local_file() {
             }
             file.write_at(&large, 1_000_000)?;
             local.write_all_at(&large, 1_000_000)?;
+            file.write_at(large.repeat(2), 3)?;
+            local.write_all_at(&large.repeat(2), 3)?;
             file.write_all(&large)?;
             local.write_all(&large)?;
             file.sync_all()?;
-            let (atime, mut all) = (file.metadata()?.atime, vec![0; 8 << 20]);
+            let (atime, mut all) = (file.metadata()?.atime, vec![0; 16 << 20]);
             let count = file.read_at(&mut all, 7)?;
             assert!(all[..count] == fs::read(top.join(name))?[7..], "{name}");
             assert_eq!(file.metadata()?.atime, atime);

@@ -6,7 +6,7 @@ mod stream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use bftfs_file_client::{FileCall, OpenId, ReadPolicy, write_bytes_max};
+use bftfs_file_client::{FileCall, OpenId, ReadPolicy};
 use bftfs_fs::{Attributes, Errno, Ino, Operation, READ_BYTES_MAX, Response, SetAttributes};
 use bftfs_proto::client::Failure;
 use bytes::Bytes;
@@ -81,7 +81,7 @@ impl File {
     /// Up to 1020 KiB are written in one piece or not at all. The position stays.
     ///
     /// # Errors
-    /// As pwrite(2).
+    /// As pwrite(2). Any parts of a larger write may then have replaced what the file had.
     pub fn write_at(&self, data: impl AsRef<[u8]>, offset: u64) -> Result<(), FileError> {
         self.put(data.as_ref(), offset, self.options.append).map(drop)
     }
@@ -104,7 +104,7 @@ impl File {
         self.attempt("resize", || {
             self.check_writable()?;
             let set = SetAttributes { size: Some(size), ..SetAttributes::default() };
-            self.change(Operation::Setattr { ino: self.ino, set, open: true }).map(drop)
+            self.call(self.change(Operation::Setattr { ino: self.ino, set, open: true })).map(drop)
         })
     }
 
@@ -166,24 +166,16 @@ impl File {
     }
 
     /// Writes all of `data`. Returns the offset after it.
-    fn put(&self, data: &[u8], mut offset: u64, append: bool) -> Result<u64, FileError> {
+    fn put(&self, data: &[u8], offset: u64, append: bool) -> Result<u64, FileError> {
         self.attempt("write", || {
             self.check_writable()?;
             check_offset(offset)?;
-            for part in data.chunks(write_bytes_max(&self.files.who)) {
-                let data = Bytes::copy_from_slice(part);
-                let write = Operation::Write { ino: self.ino, offset, append, data };
-                let Response::Written { attributes, .. } = self.change(write)? else {
-                    return Err(Cause::Unexpected);
-                };
-                offset = if append { attributes.size } else { offset + part.len() as u64 };
-            }
-            Ok(offset)
+            self.files.write_parts((self.ino, offset, append), data, |write| self.change(write))
         })
     }
 
-    fn change(&self, operation: Operation) -> Result<Response, Cause> {
-        self.call(FileCall::Change { open: self.open, parts: vec![operation], synced: false })
+    fn change(&self, operation: Operation) -> FileCall {
+        FileCall::Change { open: self.open, parts: vec![operation], synced: false }
     }
 
     fn call(&self, call: FileCall) -> Result<Response, Cause> {
