@@ -71,7 +71,9 @@ impl Caching for FileSystem {
             let mut lookup = seen.name(parent, name, way.clone());
             if let Ok(Response::Attributes(found)) = &outcome {
                 // Making a file changes its rights, but only its attributes depend on them.
-                lookup.objects.retain(|object| *object != rights(found.ino));
+                if !matches!(call.operation, Operation::Lookup { .. }) {
+                    lookup.objects.retain(|object| *object != rights(found.ino));
+                }
                 lasting.extend(paths::known_way(&lookup, found));
             }
             Some(lookup)
