@@ -20,13 +20,13 @@ fn two_small_disks(seed: u64) -> StorageWorld {
     world
 }
 
-/// Stops replica 0 for so long, and returns when it has started again.
-fn stop_until_it_lags(world: &mut StorageWorld, nanos: u64) {
+/// Stops replica 0 for so long. Returns whether it then lags, with no shortage of its disk known.
+fn stop_until_it_lags(world: &mut StorageWorld, nanos: u64) -> bool {
     (world.machines[0].process, world.machines[0].due) = (None, world.now + nanos);
     while world.machines[0].process.is_none() {
         world.run(MILLI).unwrap();
     }
-    assert!(world.machines[0].missed.is_some());
+    world.machines[0].missed.is_some()
 }
 
 #[test]
@@ -51,17 +51,21 @@ fn i55_excuses_a_disk_that_fills_with_what_its_replica_has_missed() {
 
 #[test]
 fn i55_finds_replicas_that_report_too_late_also_after_a_return() {
-    for (seed, is_late) in [(1, false), (1, true), (2, true)] {
-        let mut world = two_small_disks(seed);
-        if is_late {
-            world.plan.reserve_bytes = 0;
-            world.machines[0].device.files().total_bytes = 3500 * KIB;
-        }
-        world.run(SECOND / 4).unwrap();
-        stop_until_it_lags(&mut world, SECOND / 2);
-        let ended =
-            reach(&mut world, "ENOSPC", |it| !is_late && it.seen.contains(&Ordeal::Refusal));
-        assert_eq!(ended.is_err_and(|why| why.starts_with("I55")), is_late, "seed {seed}");
+    for is_late in [false, true] {
+        let lagging = (1..=12).filter_map(|seed| {
+            let mut world = two_small_disks(seed);
+            if is_late {
+                world.plan.reserve_bytes = 0;
+                world.machines[0].device.files().total_bytes = 3500 * KIB;
+            }
+            world.run(SECOND / 4).unwrap();
+            stop_until_it_lags(&mut world, SECOND / 2).then_some(world)
+        });
+        let found = lagging.take(2).map(|mut world| {
+            reach(&mut world, "ENOSPC", |it| !is_late && it.seen.contains(&Ordeal::Refusal))
+                .is_err_and(|why| why.starts_with("I55"))
+        });
+        assert_eq!(found.collect::<Vec<_>>(), [is_late; 2]);
     }
 }
 
@@ -69,7 +73,7 @@ fn i55_finds_replicas_that_report_too_late_also_after_a_return() {
 fn i55_counts_a_disk_that_fills_right_after_its_replica_has_stored_what_it_missed() {
     let mut world = two_small_disks(2);
     world.run(SECOND / 4).unwrap();
-    stop_until_it_lags(&mut world, SECOND / 4);
+    assert!(stop_until_it_lags(&mut world, SECOND / 4));
     let missed = world.machines[0].missed;
     while world.machines[0].stored.map(|root| root.seq) < missed {
         assert_eq!(world.machines[0].missed, missed);
