@@ -481,7 +481,9 @@ fn nothing_is_changed_or_unlocked_while_the_last_pages_of_a_mapping_are_sent() {
             alice.tells("STOPPING=1")?;
             alice.run("touch /mnt/ending")?;
             let said = String::from_utf8(user.wait_with_output()?.stderr)?;
-            ensure!(said.matches("not connected").count() == 2, "{said}");
+            // A sync of this machine may have sent the pages. Then the mount ends during the calls.
+            let refusals = ["not connected", "connection abort"].map(|it| said.matches(it).count());
+            ensure!(refusals.iter().sum::<usize>() == 2, "{said}");
             alice.cut(false)?;
             ends_with(0, mount)
         })?;
