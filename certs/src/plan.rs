@@ -89,7 +89,7 @@ impl Founding {
     }
 }
 
-/// The cluster that [`init`](crate::init) creates.
+/// The cluster that [`init`](crate::init()) creates.
 #[derive(Clone, Debug)]
 pub struct ClusterPlan {
     /// The directory. It is created if necessary.
