@@ -477,14 +477,16 @@ fn nothing_is_changed_or_unlocked_while_the_last_pages_of_a_mapping_are_sent() {
             )?;
             first_line(user.stderr.as_mut().context("it is piped")?)?;
             alice.cut(true)?;
+            // The pages may be sent already. A call that waits keeps the mount from ending at once.
+            let mut waiter = alice.start("echo >&2; test -e /mnt/m/absent")?;
+            first_line(waiter.stderr.as_mut().context("it is piped")?)?;
             alice.run("kill $(cat /mnt/pid)")?;
             alice.tells("STOPPING=1")?;
             alice.run("touch /mnt/ending")?;
             let said = String::from_utf8(user.wait_with_output()?.stderr)?;
-            // A sync of this machine may have sent the pages. Then the mount ends during the calls.
-            let refusals = ["not connected", "connection abort"].map(|it| said.matches(it).count());
-            ensure!(refusals.iter().sum::<usize>() == 2, "{said}");
+            ensure!(said.matches("not connected").count() == 2, "{said}");
             alice.cut(false)?;
+            waiter.wait()?;
             ends_with(0, mount)
         })?;
         alice.testbed.shell("bob", "! grep -aq late /mnt/bftfs/direct/f").map(drop)
