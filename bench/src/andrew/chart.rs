@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use anyhow::{Context as _, Result};
 use bftfs_dev::say;
 use clap::Args;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::Value;
 
 use super::comparison::{LABELS, PAPER, PAPER_CLIENT, PAPER_SECONDS, overhead, signed};
@@ -53,7 +53,7 @@ pub(crate) struct Options {
 /// # Errors
 /// If the report cannot be read, or lacks the columns.
 pub(crate) fn run(options: &Options) -> Result<()> {
-    let read = || -> Result<Markup> {
+    let read = || -> Result<Html> {
         let report = serde_json::from_slice(&fs::read(&options.report)?)?;
         draw(&report).with_context(|| {
             format!("it is no report of `andrew --columns {}`", PAPER_CLIENT.join(","))
@@ -66,7 +66,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
 
 /// Draws the totals as SVG, each relative to the BFS-nr of its group. Returns `None` if the report
 /// has none of the groups.
-pub(crate) fn draw(report: &Value) -> Option<Markup> {
+pub(crate) fn draw(report: &Value) -> Option<Html> {
     let total = |name: &str| {
         let column = &report["columns"][name];
         // A directory of the user may have any name.
@@ -106,7 +106,7 @@ pub(crate) fn draw(report: &Value) -> Option<Markup> {
 }
 
 /// Draws the three bars of a group. That of BFS-nr is `unit` pixels long.
-fn bars(seconds: [f64; 3], unit: f64) -> Markup {
+fn bars(seconds: [f64; 3], unit: f64) -> Html {
     let [.., alone] = seconds;
     html! {
         @for (at, seconds) in seconds.into_iter().enumerate() {
@@ -161,7 +161,10 @@ mod tests {
         let mut report = report(&[(PAPER_CLIENT, [3.0, 2.0, 1.0])]);
         for busy in [false, true] {
             report["contention"] = json!({ "busy": busy });
-            assert_eq!(draw(&report).expect("a chart").0.contains("busy machine"), busy);
+            assert_eq!(
+                draw(&report).expect("a chart").into_string().contains("busy machine"),
+                busy
+            );
         }
         report["columns"][PAPER_CLIENT[1]]["cache"] = json!(Setting::UNKNOWN.cache);
         assert!(draw(&report).is_none());

@@ -1,7 +1,7 @@
 //! The report as a self-contained HTML page: charts, tables and the settings.
 
 use anyhow::{Result, anyhow};
-use maud::{DOCTYPE, Markup, PreEscaped, html};
+use maud::{DOCTYPE, Html, html};
 use plotters::prelude::*;
 use serde_json::Value;
 
@@ -37,7 +37,7 @@ pub(crate) fn render(report: &Report) -> Result<String> {
                 meta charset="utf-8";
                 meta name="viewport" content="width=device-width,initial-scale=1";
                 title { "bftfs: Andrew benchmark" }
-                style { (PreEscaped(STYLE)) }
+                style { (Html::from_already_escaped_const(STYLE)) }
             }
             body {
                 h1 { "Andrew benchmark" }
@@ -56,7 +56,7 @@ pub(crate) fn render(report: &Report) -> Result<String> {
     Ok(page.into_string())
 }
 
-fn section(report: &Report) -> Result<Markup> {
+fn section(report: &Report) -> Result<Html> {
     let charts = charts(report)?;
     Ok(html! {
         @if let Some(copies) = report.settings.get("copies") {
@@ -78,7 +78,7 @@ fn section(report: &Report) -> Result<Markup> {
     })
 }
 
-fn table(table: &Table) -> Markup {
+fn table(table: &Table) -> Html {
     html! {
         table {
             thead { tr { @for title in &table.header { th { (title) } } } }
@@ -91,7 +91,7 @@ fn table(table: &Table) -> Markup {
     }
 }
 
-fn settings(report: &Report) -> Markup {
+fn settings(report: &Report) -> Html {
     html! {
         dl {
             @for (name, value) in &report.settings {
@@ -107,7 +107,7 @@ fn settings(report: &Report) -> Markup {
     }
 }
 
-fn setting(value: &Value) -> Markup {
+fn setting(value: &Value) -> Html {
     match value {
         Value::String(text) => html! { (text) },
         Value::Object(parts) => html! {
@@ -118,7 +118,7 @@ fn setting(value: &Value) -> Markup {
 }
 
 /// Draws a chart for each comparison, and one of all columns unless those show them all.
-fn charts(report: &Report) -> Result<Markup> {
+fn charts(report: &Report) -> Result<Html> {
     let mut charts = Vec::new();
     for comparison in report.shown() {
         let bars: Vec<_> = comparison.labels.into_iter().zip(comparison.columns).collect();
@@ -133,7 +133,7 @@ fn charts(report: &Report) -> Result<Markup> {
         @for (title, chart, note) in charts {
             h3 { "Chart: " (title) }
             @if let Some(note) = note { p.note { (note) } }
-            (PreEscaped(chart))
+            (Html::from_already_escaped(chart))
         }
     })
 }
