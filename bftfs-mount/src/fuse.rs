@@ -17,6 +17,7 @@ mod interrupts;
 mod kernel;
 mod last_pages;
 mod locks;
+mod own_calls;
 mod page_cache;
 mod read_replies;
 mod refresh;
@@ -38,6 +39,7 @@ use crate::stats::Stats;
 
 pub(crate) use kernel::Kernel;
 pub(crate) use last_pages::{Extent, PageSink};
+pub(crate) use own_calls::OwnCalls;
 pub(crate) use page_cache::NEEDS_PAGE_CACHE;
 
 use indexes::Indexes;

@@ -12,7 +12,7 @@ use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags};
 use rustix::io::Errno;
 use rustix::mount::{MountFlags, UnmountFlags};
 
-use crate::fuse::Fuse;
+use crate::fuse::{Fuse, OwnCalls};
 use crate::mount_table;
 use crate::options::MountOptions;
 use crate::options::labels::Labels;
@@ -101,9 +101,9 @@ pub(crate) fn mount_labelled(
     mode: Mode,
     serve: Fuse,
 ) -> io::Result<Session<Fuse>> {
-    let kernel = serve.kernel();
+    let (kernel, own_calls) = (serve.kernel(), OwnCalls::start()?);
     let session = open_session(path, options, mode, serve)?;
-    kernel.mounted(path, session.notifier());
+    kernel.mounted(path, session.notifier(), own_calls);
     Ok(session)
 }
 

@@ -191,7 +191,7 @@ impl Session {
 
     /// Starts a wait for a lock, which a signal ends. An unmount does not wait for it.
     pub(crate) fn wait_for_lock(&self, asked: FileCall, signal: &Interrupt, call: Completion<()>) {
-        call.set_interruptible(true);
+        call.set_unwatched(true);
         let ticket = self.start_anyway(asked, move |answer| {
             call.finish(if answer == Err(Error::AGAIN) { Err(Error::INTR) } else { answer });
         });

@@ -1,6 +1,7 @@
 //! The end of a mount with unsent changes: umount(8) and its helper, signals, and rescues.
 
 mod machine;
+mod programs;
 
 use std::fs;
 use std::io::{BufRead as _, BufReader, Read};

@@ -9,6 +9,7 @@ use std::time::Duration;
 use fuser::{INodeNo, Notifier};
 use tracing::warn;
 
+use super::OwnCalls;
 use super::last_pages::LastPages;
 use crate::mount_table;
 use crate::sentinel::Sentinel;
@@ -23,12 +24,14 @@ pub(crate) struct Kernel {
     /// Its device in the table of mounts.
     device: Arc<OnceLock<String>>,
     sentinel: Arc<OnceLock<Sentinel>>,
+    own_calls: Arc<OnceLock<OwnCalls>>,
     pub(crate) last_pages: LastPages,
 }
 
 impl Kernel {
     /// The file system is mounted on `point`.
-    pub(crate) fn mounted(&self, point: &Path, notifier: Notifier) {
+    pub(crate) fn mounted(&self, point: &Path, notifier: Notifier, own_calls: OwnCalls) {
+        let _first = self.own_calls.set(own_calls);
         if let Ok(entry) = mount_table::find(point) {
             let _first = Sentinel::of(&entry.device).map(|sentinel| self.sentinel.set(sentinel));
             let _first = self.device.set(entry.device);
@@ -44,6 +47,15 @@ impl Kernel {
         if let Err(error) = thread.spawn(move || work(&kernel)) {
             warn!("cannot start a thread to write back or drop the kernel's pages: {error}");
         }
+    }
+
+    /// Waits for a system call on the mount's own files: see [`OwnCalls::run`]. The calling thread
+    /// must be [aside](Self::aside).
+    pub(super) fn own_call<T: Send + 'static>(
+        &self,
+        call: impl FnOnce() -> T + Send + 'static,
+    ) -> Option<T> {
+        self.own_calls.get()?.run(call)
     }
 
     /// Has the kernel write back and drop its pages of a file, then calls `next`.

@@ -151,7 +151,7 @@ impl Refresher {
         if files.is_empty() && !all.iter().any(|file| file.lock().untold_size.is_some()) {
             return call.finish(Ok(()));
         }
-        if call.set_interruptible(false) {
+        if call.set_unwatched(false) {
             self.volume.session().watch(process.pid, &call);
         }
         let others: HashSet<_> = files.iter().map(|it| it.ino).filter(|it| *it != locked).collect();
@@ -194,7 +194,7 @@ impl Refresher {
                 let (opener, ino) = (file.lock().opener, HashSet::from([file.ino]));
                 let mut pids = process.map(|it| it.pid).into_iter().chain([opener]);
                 if let Some(open) = pids.find_map(|pid| descriptors::of(kernel, &ino, pid)?.pop()) {
-                    let _seen = fs::metadata(open.path);
+                    kernel.own_call(move || fs::metadata(open.path));
                 }
             }
             drop(waiter);

@@ -79,6 +79,11 @@ impl Fuse {
                 kernel.drop_pages(ino, bytes, || ());
             }
         });
+        // Newer kernels name the thread that began a write-back. The pages are those of all
+        // programs, and must be written although that thread ends.
+        if matches!(to, WriteTo::Mapping(_)) {
+            call.set_unwatched(true);
+        }
         let mut call = self.writing(ino, to, data, call);
         let told = self.volume.mapped().with_pages(Ino(ino.0), |pages| pages.size.told);
         if !matches!(to, WriteTo::Mapping(_)) && Some(offset + data.len() as u64) > told {

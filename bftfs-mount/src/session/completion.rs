@@ -40,7 +40,7 @@ struct Unanswered<T> {
     meter: Option<Meter>,
     /// The latest request to the cluster.
     ticket: Option<u64>,
-    is_interruptible: bool,
+    is_unwatched: bool,
     delays_exit: bool,
 }
 
@@ -65,7 +65,7 @@ impl<T: 'static> Completion<T> {
             reply,
             meter: None,
             ticket: None,
-            is_interruptible: false,
+            is_unwatched: false,
             delays_exit: false,
         };
         let caller = Arc::new(Caller(Mutex::new(state)));
@@ -185,10 +185,10 @@ impl<T: 'static> Completion<T> {
         Arc::downgrade(&caller)
     }
 
-    /// Says whether an interrupt ends the call from now on, so that its thread need not be watched.
-    /// Returns whether that was so.
-    pub(crate) fn set_interruptible(&self, is_interruptible: bool) -> bool {
-        std::mem::replace(&mut self.caller.lock().is_interruptible, is_interruptible)
+    /// Says whether the end of its thread leaves the call alone from now on: an interrupt ends it,
+    /// or it must go on. Returns whether that was so.
+    pub(crate) fn set_unwatched(&self, is_unwatched: bool) -> bool {
+        std::mem::replace(&mut self.caller.lock().is_unwatched, is_unwatched)
     }
 
     /// From now on the call ends early only if a signal ends its process.
@@ -236,8 +236,8 @@ impl<T> Watched for Caller<T> {
         let _answered = self.answer(Err(error), |ticket| ticket.into_iter().for_each(withdraw));
     }
 
-    fn is_interruptible(&self) -> bool {
-        self.lock().is_interruptible
+    fn is_unwatched(&self) -> bool {
+        self.lock().is_unwatched
     }
 
     fn delays_exit(&self) -> bool {

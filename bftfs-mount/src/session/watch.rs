@@ -37,8 +37,8 @@ pub(super) trait Watched: Send + Sync {
     /// release of the process's locks follows the answer.
     fn end(&self, error: Error, withdraw: &dyn Fn(u64));
 
-    /// Whether it ends in another way when its thread does.
-    fn is_interruptible(&self) -> bool;
+    /// Whether the end of its thread leaves it alone.
+    fn is_unwatched(&self) -> bool;
 
     /// Whether a process that exits by itself waits for it.
     fn delays_exit(&self) -> bool;
@@ -90,7 +90,7 @@ impl Table {
             let waiting = self.recent.pop_front();
             self.late.extend(waiting);
         }
-        self.late.retain(|waiting| waiting.call.upgrade().is_some_and(|it| !it.is_interruptible()));
+        self.late.retain(|waiting| waiting.call.upgrade().is_some_and(|it| !it.is_unwatched()));
         self.late.clone()
     }
 

@@ -32,7 +32,7 @@ const STATS_MAX: usize = 3;
 
 /// The visits that are under way, by thread.
 #[derive(Debug, Default)]
-pub(super) struct Visits(Mutex<HashMap<u32, Visit>>);
+pub(super) struct Visits(Arc<Mutex<HashMap<u32, Visit>>>);
 
 #[derive(Clone, Debug)]
 pub(in crate::fuse) struct Visit {
@@ -49,21 +49,24 @@ impl Visit {
 
 impl Refresher {
     /// Calls `call` with a path of a file. Only for a thread that serves nothing.
-    fn visit<T>(
+    fn visit<T: Send + 'static>(
         &self,
         (file, is_stat): (&Arc<Refresh>, bool),
-        call: impl FnOnce(&Path) -> Result<T, Error>,
+        call: impl FnOnce(&Path) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
         let visit = Visit { file: Arc::clone(file), is_stat };
         let is_open = self.volume.mapped().size(file).is_some();
         let point = self.kernel.point().filter(|_| is_open && !self.kernel.last_pages.is_ending());
         let path = point.ok_or(Error::NOENT)?.join(visit.name());
-        let thread = rustix::thread::gettid().as_raw_pid().cast_unsigned();
-        self.kernel.post_sentinel();
-        self.visits.0.lock().insert(thread, visit);
-        let result = call(&path);
-        self.visits.0.lock().remove(&thread);
-        result
+        let visits = Arc::clone(&self.visits.0);
+        let result = self.kernel.own_call(move || {
+            let thread = rustix::thread::gettid().as_raw_pid().cast_unsigned();
+            visits.lock().insert(thread, visit);
+            let result = call(&path);
+            visits.lock().remove(&thread);
+            result
+        });
+        result.unwrap_or(Err(Error::AGAIN))
     }
 
     /// Writes back all mappings that other mounts may use. Only for a thread that serves nothing.
@@ -71,15 +74,16 @@ impl Refresher {
         for file in self.volume.mapped().exposed() {
             let visiting = file.visiting.lock();
             let opener = file.lock().opener;
-            let written = self.visit((&file, false), |path| {
-                if descriptors::is_leased(&self.kernel, file.ino, opener) {
+            let (kernel, visited) = (self.kernel.clone(), Arc::clone(&file));
+            let written = self.visit((&file, false), move |path| {
+                if descriptors::is_leased(&kernel, visited.ino, opener) {
                     return Err(Error::AGAIN);
                 }
                 let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
                 let descriptor = open(path, flags, Mode::empty())?;
                 // After an error, even an earlier one, it has not waited for all pages.
                 fsync(&descriptor).or_else(|error| {
-                    file.lock().taken_error = Some(error);
+                    visited.lock().taken_error = Some(error);
                     fsync(&descriptor)
                 })
             });
@@ -96,7 +100,7 @@ impl Refresher {
         let _visiting = file.visiting.lock();
         let Some(found) = file.lock().untold_size else { return Ok(()) };
         let size = |how: AtFlags| {
-            let stat = |path: &Path| statx(CWD, path, how, StatxFlags::SIZE);
+            let stat = move |path: &Path| statx(CWD, path, how, StatxFlags::SIZE);
             self.visit((file, how == AtFlags::STATX_FORCE_SYNC), stat).map(|it| it.stx_size)
         };
         let mut present = found;

@@ -1,0 +1,60 @@
+//! Threads for the mount's system calls on its own files.
+//!
+//! Once a request has been read, no signal ends the wait for its reply. A killed mount sends none,
+//! and the kernel aborts the connection only when `/dev/fuse` is closed. A thread that waits would
+//! keep that open for ever, so these threads have a table of descriptors without it.
+
+use std::os::fd::RawFd;
+use std::sync::mpsc::{self, Sender};
+use std::{fs, io, thread};
+
+use nix::sched::{CloneFlags, unshare};
+use tracing::warn;
+
+use crate::session::timer::Action;
+
+/// The way to a thread that starts the others, which share its table.
+#[derive(Debug)]
+pub(crate) struct OwnCalls(Sender<Action>);
+
+impl OwnCalls {
+    /// Call it before mounting: closing the copy of a descriptor can wait for its file system.
+    pub(crate) fn start() -> io::Result<Self> {
+        let (calls, asked) = mpsc::channel::<Action>();
+        let (is_ready, ready) = mpsc::channel();
+        let named = || thread::Builder::new().name("own-call".to_owned());
+        named().spawn(move || {
+            let _heard = is_ready.send(leave_descriptors());
+            for call in asked {
+                if let Err(error) = named().spawn(call) {
+                    warn!("cannot start a thread to write back or stat an open file: {error}");
+                }
+            }
+        })?;
+        if let Ok(Err(error)) = ready.recv() {
+            warn!("cannot unshare descriptors: {error}; a killed mount may need umount -f");
+        }
+        Ok(Self(calls))
+    }
+
+    /// Waits for `call`, which must use no descriptor that it has not opened. `None` if no thread
+    /// can be started.
+    pub(super) fn run<T: Send + 'static>(
+        &self,
+        call: impl FnOnce() -> T + Send + 'static,
+    ) -> Option<T> {
+        let (done, result) = mpsc::channel();
+        self.0.send(Box::new(move || _ = done.send(call()))).ok()?;
+        result.recv().ok()
+    }
+}
+
+/// Gives the calling thread an empty table of descriptors.
+fn leave_descriptors() -> io::Result<()> {
+    unshare(CloneFlags::CLONE_FILES)?;
+    let names = fs::read_dir("/proc/thread-self/fd")?.flatten().map(|entry| entry.file_name());
+    let copies: Vec<RawFd> = names.filter_map(|name| name.to_str()?.parse().ok()).collect();
+    // One was of the listing, and is closed already.
+    copies.into_iter().for_each(|copy| _ = nix::unistd::close(copy));
+    Ok(())
+}
