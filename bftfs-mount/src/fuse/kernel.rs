@@ -55,6 +55,8 @@ impl Kernel {
         &self,
         call: impl FnOnce() -> T + Send + 'static,
     ) -> Option<T> {
+        // A seccomp filter can make these threads share the device.
+        self.post_sentinel();
         self.own_calls.get()?.run(call)
     }
 

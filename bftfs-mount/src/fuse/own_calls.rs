@@ -9,7 +9,8 @@ use std::sync::mpsc::{self, Sender};
 use std::{fs, io, thread};
 
 use nix::sched::{CloneFlags, unshare};
-use tracing::warn;
+use nix::sys::signal::SigSet;
+use tracing::{debug, warn};
 
 use crate::session::timer::Action;
 
@@ -32,7 +33,7 @@ impl OwnCalls {
             }
         })?;
         if let Ok(Err(error)) = ready.recv() {
-            warn!("cannot unshare descriptors: {error}; a killed mount may need umount -f");
+            debug!("cannot unshare descriptors: {error}; only the sentinel frees a killed mount");
         }
         Ok(Self(calls))
     }
@@ -51,6 +52,8 @@ impl OwnCalls {
 
 /// Gives the calling thread an empty table of descriptors.
 fn leave_descriptors() -> io::Result<()> {
+    // A handler would write to a descriptor that this thread no longer has.
+    SigSet::all().thread_block()?;
     unshare(CloneFlags::CLONE_FILES)?;
     let names = fs::read_dir("/proc/thread-self/fd")?.flatten().map(|entry| entry.file_name());
     let copies: Vec<RawFd> = names.filter_map(|name| name.to_str()?.parse().ok()).collect();

@@ -129,3 +129,16 @@ fn ends_during_a_write_back(signal: &str) {
         })
     });
 }
+
+#[test]
+fn a_signal_is_heard_whichever_thread_is_offered_it_first() {
+    with_alice(|alice| {
+        let mount = alice.serve("")?;
+        alice.run(
+            "thread=$(grep -lx own-call /proc/$(cat /mnt/pid)/task/*/comm | cut -d/ -f5)
+            kill $thread",
+        )?;
+        alice.tells("STOPPING=1")?;
+        ends_with(0, mount).map(drop)
+    });
+}
