@@ -1,4 +1,4 @@
-//! Clusters that the programs of each release really ran (`README.md`).
+//! Clusters that the programs of each release really ran.
 
 mod format5;
 mod history;
