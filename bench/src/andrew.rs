@@ -1,4 +1,14 @@
 //! The modified Andrew benchmark over any set of directories.
+//!
+//! *Until durable* is the total plus one more call after the last phase: an fsync(2) on bftfs,
+//! which covers all that the mount has acknowledged, or a syncfs(2) on a local disk. With `--cold`,
+//! what is written between the phases is not timed.
+//!
+//! With `--delay` or `--rate`, each replica and the mounts are on separate hosts of
+//! `scripts/testbed`. These still share this machine's CPUs and disk, and the CPU time of the
+//! testbed's switch is not counted. Other network file systems and more than four replicas are
+//! refused. A column without caches waits for about 14,000 round trips, which is half a minute for
+//! each millisecond of delay.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,9 @@
 //! The default mount beside sshfs over long links, and many mounts of one cluster.
+//!
+//! Every link has `--delay` in each direction, also between replicas. sshfs has its default caches,
+//! and its server is on the host of replica 0. A cold step has a fresh mount, but the servers'
+//! caches stay warm. Changes of the tree end with an fsync(2) of a directory, which sshfs ignores,
+//! so its times do not include the disk. The parts `tree` and `git` also measure `-o write_behind`.
 
 use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,7 @@
 //! How costs grow: each thing that users scale, at a size N and at ten times that.
+//!
+//! It runs each size only once, so repeat a short phase with a larger `--scale` before you trust
+//! its ratio.
 
 use std::time::Instant;
 

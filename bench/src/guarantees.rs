@@ -1,5 +1,9 @@
 //! What each column guarantees, so that like is compared with like, and the disk flushes that
 //! confirm it.
+//!
+//! The benchmark counts the disk's flushes for 50 new files of 4 KiB, and for 50 overwrites with
+//! fsync(2). Its report has these counts. Concurrent flushes count as one, and the kernel's journal
+//! adds one every few seconds.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};

@@ -1,4 +1,22 @@
 //! Replicas that are larger than their memory and their disks.
+//!
+//! It writes files of 64 bytes, ten to a directory, directly into the replicas' stores. It samples
+//! them from the whole tree, by full path. The kernel's caches stay warm. It has five parts:
+//!
+//! - `files` restarts a single replica, looks files up twice, and then makes calls through a mount
+//!   with `cache=none`.
+//! - `changes` overwrites files while one of four replicas is stopped. The transfer lasts from that
+//!   replica's start until it has the others' checkpoint. An incremental backup follows. CPU time
+//!   includes the replicas that send, and memory does not.
+//! - `contents` recovers a wiped replica and makes a full backup, at two sizes.
+//! - `cold` reads one file on a fresh mount, while another mount syncs small writes. All four
+//!   replicas have durability `sync` and use Garage. Their local packs and their caches each hold
+//!   at most an eighth of the file, and they do not encrypt. The base has the same caches and no
+//!   bucket. Garage competes for the CPUs, so a third cluster uses a *mock*, which serves plain
+//!   files after the same delay and checks nothing. CPU time is that of the replicas and the
+//!   reading mount alone. `scripts/results bucket` runs only this part.
+//! - `encryption` makes full backups of one such file in a directory, and reads it from the mock.
+//!   CPU time of a backup is that of the command and its replica.
 
 mod cold;
 mod copies;
@@ -25,7 +43,7 @@ use crate::report::{Report, RunPaths};
 use crate::wait::Wait;
 use files::{DIRECTORY_FILES, Op, Population};
 
-const NOTES: &str = "Peak bytes are resident memory. bench/README.md describes the rows.";
+const NOTES: &str = "Peak bytes are resident memory. bench/src/scale.rs describes the rows.";
 const COSTS: [&str; 3] = ["wall seconds", "CPU seconds", "peak bytes"];
 /// Time limit for a replica to end, including its last writes.
 const FOR_STOP: Wait = Wait { timeout: Duration::from_secs(600), ..Wait::SHORT };

@@ -1,4 +1,9 @@
 //! Write amplification: the bytes that a replica writes to disk per byte that a user writes.
+//!
+//! It measures one replica with durability `replicated`, so that it shows the store and not the
+//! syncs of the journal. Bytes written *by the replica* are those of its system calls, while those
+//! *by the disk* include other processes. *Only the flush* is the cost of causing a checkpoint,
+//! which the other rows include.
 
 use std::fs::{self, File};
 use std::io::Write as _;

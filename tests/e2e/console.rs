@@ -1,5 +1,9 @@
 //! Runs the console blocks of the manual, and compares the output with what they show.
-//! `docs/testing.md` has the rules.
+//!
+//! A command that is shown without output must succeed, or wait for approvals. Otherwise its output
+//! must have the same words, apart from digests and times. `…` matches any words. In a block that
+//! opens with `console counters`, numbers and the roles of replicas may differ too. `bftfs-node
+//! status` is repeated until it matches.
 
 use std::fs;
 use std::path::Path;

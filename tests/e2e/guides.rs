@@ -1,5 +1,14 @@
 //! The guides, from their own text. A story in `guides/` names their sections (`@ PAGE HEADING`),
 //! and stages between them what happens to the reader, such as the loss of a disk.
+//!
+//! `routine` is in the default run, and the others are long tests. A shell function stands in for
+//! systemctl, and all commands run as root. The `sh` blocks of `docs/deploy.md` that name hosts
+//! found the cluster; other `sh` blocks of the guides only have their options checked.
+//!
+//! The stories `cold` and `bucket` need Garage and curl, and run in the step `cold-packs` with
+//! `--long`. `upgrade` and `raise` begin with the programs of 0.5.0, and a shell function stands in
+//! for apt-get. They compare the version too, so a new release must update `docs/upgrading.md`. The
+//! story `0905bbe` begins with the data of that release.
 
 use std::fs;
 use std::path::Path;
@@ -70,7 +79,7 @@ fn every_block_that_names_a_machine_is_in_a_story() -> Result<()> {
         let path = entry?.path();
         let name = path.file_name().context("no name")?.to_string_lossy();
         // The module `audit` runs that page.
-        if path.extension().is_some_and(|it| it == "md") && name != "evidence.md" {
+        if path.extension().is_some_and(|it| it == "md") && name != "receipts.md" {
             for (title, _) in sections(&name)? {
                 ensure!(stories.contains(&format!("@ {title}\n")), "no story has {title}");
             }

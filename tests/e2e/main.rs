@@ -2,6 +2,17 @@
 //!
 //! Run them with `scripts/test --e2e-only`, which builds the programs first. They run side by
 //! side, and each leaves no process and no mount behind, however it ends.
+//!
+//! `BFTFS_PATIENCE` is a test's time limit in seconds, up to 1200. `BFTFS_KILLS` is the number of
+//! mounts that `a_killed_mount` kills, by default 20.
+//!
+//! A test has to pass on a busy machine, whose kernel may also drop any cached name or page. So it
+//! passes each of its time limits through `timing::bound`. That keeps the limit with
+//! `BFTFS_TIMED=1`, and otherwise makes it so long that it detects only a hang. `--long` sets that,
+//! and needs an idle machine.
+//!
+//! Some tests take their number of rounds from `effort::rounds`. That gives a quarter with
+//! `BFTFS_BRIEF=1`, which `scripts/test` sets unless it has `--long` or the name of a test.
 
 mod actimeo;
 mod admin;

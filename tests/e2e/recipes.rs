@@ -1,4 +1,8 @@
 //! The recipes of the manual. The scripts in `recipes/` take their commands from the page.
+//!
+//! They change only the paths. They interrupt and repeat the commands, and attack the files from a
+//! second client, also below a hold. A block that no script uses fails a test. The long tests add
+//! Samba, restic and the gateway, and run each script through an outage and with mapped ids.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -7,11 +11,24 @@ use std::process::Command;
 use anyhow::{Result, ensure};
 use bftfs_dev::find;
 
+use crate::console;
 use crate::lab::with_options;
 use crate::tools::run_script;
 
-fn page() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/recipes.md")
+/// The page, followed by the manual page that continues it, whose examples become blocks.
+fn page() -> Result<String> {
+    const ROFF: [(&str, &str); 7] = [
+        ("\n.EX\n", "\n```\n"),
+        ("\n.EE\n", "\n```\n"),
+        (r"\-", "-"),
+        (r"\(aq", "'"),
+        (r"\(ha", "^"),
+        (r"\(ti", "~"),
+        (r"\e", r"\"),
+    ];
+    let manual = include_str!("../../scripts/debian/man/bftfs-recipes.7").to_owned();
+    let manual = ROFF.into_iter().fold(manual, |text, (roff, plain)| text.replace(roff, plain));
+    Ok(console::page("recipes.md")? + &manual)
 }
 
 fn scripts() -> PathBuf {
@@ -32,9 +49,11 @@ fn run(script: &str, outage_secs: u32, first_id: &str) {
     with_options(
         |options| options.clients = vec!["alice".into(), "bob".into()],
         |lab| {
+            let printed = lab.cluster.beside("recipes.md");
+            fs::write(&printed, page()?)?;
             let mut bash = Command::new("bash");
             bash.current_dir(lab.cluster.beside("."));
-            bash.env("PAGE", page()).env("SCRIPTS", scripts());
+            bash.env("PAGE", printed).env("SCRIPTS", scripts());
             bash.env("DEV", find("bftfs-dev")?).env("NODE", find("bftfs-node")?);
             bash.env("SEAL", find("bftfs-seal")?);
             bash.env("OUTAGE_SECS", outage_secs.to_string()).env("FIRST_ID", first_id);
@@ -51,7 +70,7 @@ fn every_block_of_the_page_is_used() -> Result<()> {
     }
     let uses = ["printed '", "recipe '"].into_iter().flat_map(|call| all.split(call).skip(1));
     let keys: Vec<_> = uses.filter_map(|rest| rest.split('\'').next()).collect();
-    for block in fs::read_to_string(page())?.split("```").skip(1).step_by(2) {
+    for block in page()?.split("```").skip(1).step_by(2) {
         ensure!(keys.iter().any(|key| block.contains(key)), "no script uses {block}");
     }
     Ok(())

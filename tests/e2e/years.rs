@@ -3,6 +3,22 @@
 //! All wall clocks step ahead together while the cluster is idle. Certificates, graces, schedules
 //! and `prune` see the whole step. But periods count at most 15 minutes of it, so they are given in
 //! steps.
+//!
+//! The default run takes 18 steps. The step `years` of `--long` takes 418 of a week, and closes
+//! 1254 cases.
+//!
+//! In each step a log grows, cases are stored and expired files are removed by the recipes, and the
+//! commands of `scripts/units` make backups and two organisations' receipts. On the way, a file is
+//! erased, a case is held, an old log grows, the reservation is renewed, replicas and mount restart
+//! in year two, and a replica is replaced. The test requires:
+//!
+//! - No command fails, `status` is healthy, and exactly the expired files are gone after each step.
+//! - The last receipts and backup read and store at most twice as much as the tenth. They may also
+//!   read 4 KiB for each inode, to check names and packs.
+//! - Used bytes, inodes and memory are level within 5 % in the last year.
+//! - `admin log` still has the erasure, and a new hold can be taken.
+//! - Both organisations sign the same statements, and the first receipt proves the held files.
+//! - The oldest backup that is kept restores the files of its time.
 
 mod churn;
 pub(crate) mod clock;

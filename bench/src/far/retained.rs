@@ -1,5 +1,10 @@
 //! Programs that fill a retained directory: in an earlier release, in this one, and with
 //! `-o async_append`.
+//!
+//! A logger writes lines of 120 bytes for two seconds and syncs, alone and while `tail -f` follows
+//! on a second mount. tar unpacks a file of 4 MiB. `cp -a` copies ten files of 6 kB, and then 160
+//! into 16 existing directories, 32 at a time. Figures are for one line, MiB or file. Operations
+//! are those of the writing mount, and the other checks all contents.
 
 use std::fs;
 use std::path::{Path, PathBuf};

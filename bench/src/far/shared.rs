@@ -1,4 +1,7 @@
 //! A build in a directory that another mount changes too, with and without `-o async_write`.
+//!
+//! It compiles and links Lua in a directory in which a second mount touches a file five times a
+//! second, so that it is not delegated. The sources are on the local disk.
 
 use std::fs;
 use std::path::Path;

@@ -1,4 +1,17 @@
 //! A logger beside a copy at each of four sites. A site has a replica, and one uplink for all.
+//!
+//! A site is a host of the testbed with a replica and a mount, which writes `--large-bytes` of
+//! random bytes into a new directory, and syncs them. A fifth mount, at the site of replica 2,
+//! appends and syncs a line, pauses for 0.2 s, and so on until the last copy ends. Each mount is a
+//! client of its own, and nobody is faulty. All that leaves a site shares an uplink of `--rate`
+//! with a queue of 40 ms. Traffic into a site or within it is not limited. Each round has new
+//! clusters, and ends with a check of the files.
+//!
+//! - median, longest: the time of a line's write(2) and fsync(2)
+//! - copies: the time until the last copy is durable
+//! - view changes: the most views that a replica left in that time
+//! - further copies: the bytes that all replicas queued for sending, for each byte of the copies;
+//!   votes and replies count too
 
 use std::fs::{self, File};
 use std::io::Write as _;

@@ -1,4 +1,8 @@
 //! Synced writes beside a replica that is far, thin or not reached, and with that replica off.
+//!
+//! It writes and syncs 25 pieces of each size in the root directory, and reports the median. One
+//! backup is 80 ms further away, has a link of 5 Mbit/s, or has no route to the mount. The base is
+//! the same backup killed. The primary is compared in the same way, without a route.
 
 use std::fs::{self, File};
 use std::io::Write as _;

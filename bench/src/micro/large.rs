@@ -1,4 +1,10 @@
 //! What a large file costs in this release and in an earlier one.
+//!
+//! `scripts/micro --old DIR` writes, syncs and reads one file of random bytes. Each round has new
+//! clusters, while a peer keeps its servers. A write's rate ends with its fsync, and its costs with
+//! the next checkpoint. The read follows that. A cold one has a fresh mount and empty kernel
+//! caches, but the servers keep their own. With `--read-on`, no cache is dropped. CPU time is that
+//! of the servers and the mount, without the kernel's own threads.
 
 use std::fs;
 use std::path::Path;

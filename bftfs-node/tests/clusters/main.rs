@@ -1,4 +1,64 @@
 //! Clusters that the programs of each release really ran.
+//!
+//! Each `RELEASE.tar.xz` holds a cluster of four replicas that the programs of a release really
+//! ran. It is never edited. They cover levels 1 to 5.
+//!
+//! The private keys in these files are test keys. They are public, and protect nothing.
+//!
+//! - `data/0`, `data/1`: data directories after a clean stop
+//! - `data/2`, `data/3`: data directories after SIGKILL
+//! - `stopped.archive`, `killed.archive`: what that release exported from replicas 0 and 2
+//! - `listing.txt`: what its mount showed: name, inode, mode, links, owner, group, device, size,
+//!   blocks, three times, and checksums of attributes and contents
+//! - `ca/`: the cluster file, and the certificates and test keys of the replicas and an
+//!   administrator
+//! - `backup/`: from 0.2.0 on: a signed backup, which has `/stored`
+//! - `joint/`: from 0.2.0 on: one founder's files and test keys of another, joint cluster; what
+//!   `bftfs-certs show` printed; and a backup after two founders admitted a user
+//! - `snapshots.txt`: from 0.3.0 on: the listings of two snapshots and of the first of a schedule.
+//!   `/audit` is retained
+//! - `cold/`: from 0.3.0 on: the cold packs of replicas 1 and 2
+//! - `answers/`: from 0.4.0 on: what `admin authors`, `reservations` and `log` printed before the
+//!   backup (`stored`) and at the end (`recent`)
+//! - `receipt/`, `signers`, `copy/`: from 0.4.0 on: a signed receipt of `/audit` in a snapshot, the
+//!   public key, and the files. Today's programs must accept it, and derive the same
+//! - `salvaged.archive`: from 0.4.0 on: the salvage of a damaged copy of the backup. One block of
+//!   `/stored/changed` is marked as lost, and from 0.5.0 on an extended attribute of `/stored/a/0`
+//! - `ca/client-carol/`: from 0.5.0 on: the certificate, key and `client.entry` of a client that
+//!   the cluster file does not list
+//! - `encrypted/`: from 0.5.0 on: another cluster, of one replica that encrypts
+//!
+//! `/stored` is in a checkpoint, and nearly all of `/recent` only in the journals. Each has hard
+//! and symbolic links, a sparse file, special files, a long name, extended attributes and ACLs. One
+//! rule of a client is in the checkpoint, and two later ones are not. A mount that was killed holds
+//! 30 locks on one file, and an open file without a name.
+//!
+//! From 0.4.0 on, `/audit` is append-only and has two reservations, two holds, and a file with a
+//! grace. The backup of the joint cluster has two waiting requests of one founder, and one that was
+//! replaced.
+//!
+//! From 0.5.0 on, backups have second copies of their metadata. `/audit/case` is closed in the last
+//! checkpoint, and `/audit/late` in the journals. The backup has neither.
+//!
+//! Encrypted bytes do not compress, so the cluster in `encrypted/` has only two files:
+//!
+//! - `ca/`, `data/0`: the cluster file, the test key, and the data directory in format 6
+//! - `cold/`, `cold.toml`: an encrypted cold pack with the only copy of `/files/block`, and its
+//!   settings
+//! - `disk/backup/`, `backup.toml`: an encrypted backup, which has `/files/small`, and its settings
+//!   with the key
+//! - `files/`: the contents of both files
+//!
+//! From 0.4.0 on, `RELEASE-bucket.tar.xz` holds the backups that another cluster made in a bucket
+//! of Garage. `../garage/released.rs` puts them into a new bucket.
+//!
+//! - `objects/`: all objects by their keys: two backups that share blocks, and the lock of a killed
+//!   `extract`
+//! - `first/`, `second/`: the contents of `/files` in each backup
+//! - `listed.json`: what that release's `backup list` printed
+//! - `former.toml`: the cluster file of the backups
+//! - `objects/encrypted/`, `key.toml`, `early/`: from 0.5.0 on: an earlier, encrypted backup under
+//!   another prefix, its key, and its contents of `/files`
 
 mod format5;
 mod history;

@@ -1,4 +1,4 @@
-//! Backups that the programs of a release made in a bucket (`clusters/README.md`).
+//! Backups that the programs of a release made in a bucket (`clusters/main.rs`).
 
 use bftfs_certs::{DAYS_MAX, init_like};
 use bftfs_config::ClusterFile;

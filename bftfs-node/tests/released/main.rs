@@ -1,7 +1,25 @@
-//! What releases wrote, sent and computed, compared with today's code (`docs/testing.md`).
+//! What releases wrote, sent and computed, compared with today's code.
 //!
 //! Each folder here that is named after a commit or a version holds the data of that release. It is
 //! never edited. `recorder` makes the folder of a new release.
+//!
+//! Today's code has to:
+//!
+//! - `encodings.txt`: decode, encode, digest and sign each variant of the messages, calls and
+//!   records alike
+//! - `variants.txt`: keep the order of these enums, which may grow at the end
+//! - `stream.txt`: give the same results and states for a stream of requests, at the release's
+//!   level
+//! - `files.txt`, `found.txt`, `cluster.toml`: read and verify a data directory, an archive and a
+//!   proof, and write the same again
+//!
+//! Only the last release keeps the first two files, which include all earlier encodings, and only
+//! its data is written again. Its stream has every operation and response, and every error but
+//! EMLINK and ELOOP.
+//!
+//! A test must fail if a rule in `bftfs-proto/src/level/feature.rs` moves up or down by one level.
+//! Where no stream or other test shows both sides, add one to
+//! `bftfs-proto/fs/tests/fs/old_rules.rs`.
 
 mod disk;
 mod encodings;

@@ -1,4 +1,28 @@
 //! Operations: the requests of clients, as data.
+//!
+//! A new operation goes at the end. Search for `if let` and `matches!` above all in
+//! `fs/src/call.rs`, `fs/src/budget.rs` and `file-client/src/behind`. The main places are:
+//!
+//! - `fs/src/execute.rs`: whether it reads or changes, and the code that does it;
+//! - `fs/src/operation/traits.rs`: a row with its name, contents, inodes and level, and whether it
+//!   `may_be_logged`;
+//! - `file-client/src/behind/route.rs`: a mount executes an operation on delegated files itself if
+//!   its level is at most `HOLDER_LEVEL`, and a change only if it may be logged. Otherwise it
+//!   returns the delegation first, which is safe but slow. The tests in `route/tests.rs` find a new
+//!   operation by themselves. A change returns when a quorum has it, unless `behind/change.rs` says
+//!   otherwise;
+//! - `fs/src/caching.rs`: which cached answers it changes;
+//! - `fs/src/rules.rs`: which clients may use it;
+//! - `fs/src/history`: a change asks `retention.rs` and `room.rs` first, and writes through
+//!   `past.rs`; `view.rs` says whether a snapshot can answer a read;
+//! - `fs/reference/src/perform.rs`: what the reference model does.
+//!
+//! Start it from `bftfs-mount/src/calls` as a `FileCall::Plain`, or through a handle as a `Change`.
+//! In `file-client/src/client/session`, name its waits (`jobs.rs`), file (`writes.rs`) and
+//! permissions (`groups.rs`).
+//!
+//! A new variant within a call, such as a `HistoryChange`, needs the open level in
+//! `Operation::level`.
 
 mod arguments;
 mod authors;

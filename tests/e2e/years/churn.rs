@@ -1,4 +1,8 @@
 //! One mount keeps changing a bounded set of files, and short mounts come and go beside it.
+//!
+//! It makes a million changes on one mount, half of them retained, beside a thousand short mounts.
+//! With small caches, the peak memory of that mount and of each replica may be a tenth and 2 MiB
+//! higher in the last third than in the middle one, and the number of open files a tenth and 8.
 
 use std::fs::{self, File};
 use std::io::Write as _;

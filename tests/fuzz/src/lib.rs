@@ -16,6 +16,17 @@
 //! | [`tree`] | replicas that serve state | only trees that this code could have built are opened |
 //! | [`journal`], [`store`] | a disk | durable data is there, or its loss is detected |
 //! | [`cluster_file`] | a person | an accepted file is equal after it is written and read |
+//!
+//! Only our crates and `lz4_flex` are instrumented: coverage of cryptography is slow and says
+//! nothing. `--sanitizer address` also limits the size of single allocations. It has little else to
+//! find, since `unsafe` is forbidden.
+//!
+//! The corpora in git are in `tests/fuzz/corpus/`. Searches keep and reuse new inputs in
+//! `tests/fuzz/target/corpus/`. `cargo run -p bftfs-fuzz --example seeds` writes real messages,
+//! files and pages as a first corpus.
+//!
+//! A change to a target's script format (`Pick`) changes the meaning of every input, so run
+//! `--minimise` afterwards.
 
 #![forbid(unsafe_code)]
 

@@ -1,7 +1,11 @@
 //! Properties that must hold after every step, one function each. The numbers are those of
-//! `docs/testing.md`. Each function returns the violation that it finds.
+//! `CONTRIBUTING.md`. Each function returns the violation that it finds.
 //!
 //! Only correct replicas are judged: the claims of a Byzantine one prove nothing.
+//!
+//! A broken rule rarely leads to a wrong answer, because that takes a quorum of replies and an
+//! exact schedule. So I2, I8, I9, I26, I30 and I31 judge the messages of each replica, whether or
+//! not a client was misled.
 
 mod answers;
 mod bounds;

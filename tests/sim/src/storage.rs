@@ -3,6 +3,17 @@
 //! Only the device, the index table, the bucket and the clock are simulated. A run has troubles at
 //! first. Then all damage must be repaired, all files must read back, and after their removal all
 //! space must be free again. The checkers are I53 to I57, and C9.
+//!
+//! Sizes are about 1/128 of the defaults. Two programs fill small, unequal disks. Any machine may
+//! lose power at any write, and keep any part of what it had not synced. On one of four, files rot
+//! and the bucket fails, rots or loses objects. Backups hold checkpoints, and some runs restore the
+//! cluster from one. Of three seeds, one encrypts its cold packs, and one begins to during the run.
+//! Replicas are purged at random.
+//!
+//! With the feature `faults`, `--storage-fault` puts back one of six past faults, and a test
+//! demands that seeds find each. A step of a task is atomic here, and no replica lies. Races within
+//! a step, fjall and the files of backups are left to unit tests and torture. Backups have seeded
+//! tests of their own.
 
 mod backups;
 mod bucket;

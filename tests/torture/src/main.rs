@@ -1,6 +1,38 @@
 //! Works on three mounts while links and processes fail, and checks what programs saw, in the
 //! manner of Jepsen. Start with `run.rs`: `workload.rs` works, `plan.rs` and `nemesis.rs` make
 //! faults, and `check.rs` judges the `history.rs` of both.
+//!
+//! There are four or five replicas, so f is always 1. `--large` adds large files, `--cold` a
+//! failing bucket, and `--old` replicas and a mount of the last release. One mount has `-o
+//! async_append,async_write,compress`, and another little memory.
+//!
+//! After each round of about a minute, all faults are mended and every mount reads everything. The
+//! checker sees only calls, results, times and faults. It requires:
+//!
+//! - Every change that has returned and closed its file is there once, also without an fsync and
+//!   after a kill. One of each kind is made just before each fault of a mount. Before a kill, the
+//!   mount is cut off and they are repeated, so that a change which returns too early is lost.
+//!   Every run begins with such a kill. No file has contents that were never written.
+//! - Reads are linearizable across mounts, and locks exclude, also those of transactions.
+//! - Copied trees equal their source, and databases pass `integrity_check`.
+//! - A snapshot has all that was safe and nothing later, and never changes. A retained log refuses
+//!   every attack.
+//! - Within its grace, a file's maker can rewrite and rename it. It refuses every attack of another
+//!   client, and those of its maker after the grace, a hold or a restore. A held file cannot be
+//!   erased, and an erased one is gone on all mounts.
+//! - No call takes four minutes. None fails unless its mount is killed, or is away for more than 10
+//!   s and cannot send its writes again.
+//! - At the end, all files are unchanged, also in a cluster restored from a backup. A mount with
+//!   `-o snapshot` shows them with their live inode numbers.
+//!
+//! In every third seed, one mount has `-o write_behind,soft`. Its calls may time out, like those of
+//! the last release. If it is killed, or away for more than 10 s, it may lose changes that were not
+//! synced and that no other mount has seen. A run also fails if it showed too little, for example
+//! if a kind of work never succeeded or a liar did not lie.
+//!
+//! The first violation ends the run. Its directory is kept, with `report.json`, `history.jsonl`,
+//! `plan.jsonl`, `faults.jsonl` and the logs. The seed repeats the faults, but not the timing of
+//! the calls. New faults go into `tests/torture/src/plan.rs`.
 
 mod agent;
 mod calls;

@@ -1,6 +1,9 @@
 //! A replica loses its disk and is recovered by its operator.
 //!
 //! A light load goes on meanwhile. Afterwards a write must succeed with another replica stopped.
+//!
+//! A wiped replica *has the state* when it is within a checkpoint interval of the others. When it
+//! *votes again* also depends on the load.
 
 use std::fs;
 use std::path::Path;

@@ -13,6 +13,10 @@
 //! | `moves`, `liar` | what a step does |
 //! | `judge`, `healing` | safety, checked all the time; liveness, checked at the end |
 //! | `features` | the states that a run reached, by which a search is steered |
+//!
+//! A run has one liar, up to 24 steps and at most one change of the members. Journals lose nothing,
+//! clocks agree, and `--fault` reaches only replicas. The search is not complete: it is not known
+//! to find the injected fault `early-successor`.
 
 #![forbid(unsafe_code)]
 

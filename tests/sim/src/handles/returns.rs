@@ -3,6 +3,33 @@
 //! Programs on two mounts make and change files, and ignore errors as shells do. At any step, one
 //! mount dies, sleeps or is cut off, and the other visits its files. The [`Ledger`] notes each
 //! call. In the end a third mount, which has done nothing else, reads what the cluster has.
+//!
+//! No mount has `write_behind`, and few have a deadline.
+//!
+//! Before, during or after one call, a mount dies, sleeps or is cut off, or loses only its replies.
+//! That outlasts nothing, its delegations, or its session. Meanwhile the other mount reads and
+//! changes its files. One run in five has level 5.
+//!
+//! - I62: Each change that succeeded is in the cluster. If its mount has died, that holds for a
+//!   write once a close, fsync, unlock, or change of a name or attribute of its file has returned.
+//!   No such call returns while its mount hears nothing.
+//! - I63: No append is there twice or out of order, no change that failed is there, and no name is
+//!   created twice.
+//! - I64: An unsent write or attribute is not applied after another mount's change of its file.
+//! - I65: A call fails only for a cause. After a loss with an excuse, the next close or fsync
+//!   fails, and the mount saves a copy.
+//!
+//! The checker finds excuses in the calls, the outage and the level, and not in what a mount
+//! reports. Only a write, or an attribute of a new file, can have one:
+//!
+//! - Its delegation may have ended, and another mount has changed the file. An append is excused
+//!   only by the file's removal.
+//! - Its session may have ended while its mount had a lock, or had released one after an unsent
+//!   write.
+//! - At level 5, its session may have ended. Unless it is an append, so may its delegation.
+//!
+//! A test takes out each wait and each check of what is sent again, and demands a violation within
+//! 300 seeds. These runs have one outage, no full disk and no revocation.
 
 mod audit;
 mod ledger;

@@ -3,6 +3,24 @@
 //! A logger holds a lock, appends and syncs. On another mount, a rival asks for that lock and uses
 //! a file of its own. Both rest at night. No call waits for another mount, a lock or a bucket, and
 //! the checkers know nothing of views, timeouts or who is to blame.
+//!
+//! Sessions, leases, checkpoints and timeouts are those of the product.
+//!
+//! After the six seconds of faults, the network is *timely*: it loses nothing, a message takes less
+//! than 6 ms, and a sync at most 2 ms. The bounds of time hold from 30 s later, whatever the views
+//! and timers of the replicas are. The programs first measure their calls without a liar.
+//!
+//! - I50: Every call ends within 5 s.
+//! - I51: The median of each program's ordered calls, over the whole attack, grows by at most 150
+//!   ms.
+//! - I28, I34, I52: No call fails, and no mount loses its session, a lock or an acknowledged
+//!   change.
+//!
+//! Half of these runs, and every 31st seed of the default workload, have the role `staller` for 20
+//! virtual minutes. Other roles play for one minute.
+//!
+//! An option that overrides a seed's choices leaves the timed runs out of the default workload.
+//! Timed runs have no shared certificates.
 
 pub(super) mod neighbours;
 

@@ -1,5 +1,30 @@
 //! Timed runs on sites: the logger and its rival beside copies, and beside a faulty organisation
 //! that an administrator revokes.
+//!
+//! Three of five seeds of `timed` run on four *sites* instead, up to 24 ms apart, each with a
+//! replica and an uplink of 20 to 100 Mbit/s. Links share an uplink unevenly, by up to 4 to 1, and
+//! small messages overtake large ones. Nothing is lost or crashes, no block is cold, no disk is
+//! full, and the view timeout starts at its minimum. `--company` chooses who works beside the two
+//! programs:
+//!
+//! - `copies`: at up to four sites, a correct mount copies 6 MiB.
+//! - `straggler`: all uplinks have 100 Mbit/s. After a while one backup is far, has 5 Mbit/s, or is
+//!   reached by no mount. A mount writes and syncs up to 512 KiB at a time, before and after that.
+//! - `organisation`: one site has a Byzantine replica and up to three faulty clients, and up to two
+//!   correct mounts copy. The clients combine tactics on files of their own: they overlap recalls,
+//!   fill the withheld replies, drip requests, send them to a few replicas, open many sessions, and
+//!   make their own requests late to raise the view timeout. Their replica may offer requests that
+//!   it lacks, make its offers to some replicas or to none, and begin its views just in time. After
+//!   14 or 84 s a new mount revokes the clients. The replica then forwards or proposes their new
+//!   requests.
+//!
+//! - I59: With nobody faulty, every small call ends within 500 ms, I51 holds, and no view changes.
+//! - I60: Beside the organisation, every call ends within 10 s. So does a revocation, with the
+//!   opening of its session.
+//! - I61: The revocation ends the client's lock at once, and nothing that the client signs later is
+//!   executed.
+//! - I67: A straggler adds at most half to the median of those writes.
+//! - I50, I51: Both hold again once the revocation and the copies have ended.
 
 use std::cell::{Cell, RefCell};
 
