@@ -3,6 +3,13 @@
 //! [`Files`] reads and writes by path, without FUSE and without root:
 //!
 //! ```no_run
+//!
+//! A large write has up to eight parts under way within the file, and those that extend it are sent
+//! one by one, so that none leaves a hole. Large files are read ahead, and reads use a cache of 64
+//! MiB. [`Files::append`] takes one ordered operation if the file exists. A call in a directory
+//! that is delegated to a mount waits until that mount has returned it. Special files give EINVAL.
+//! After a restore, `bftfs-certs follow` makes all calls fail with [`Cause::NoAnswer`]: connect
+//! again.
 #![doc = include_str!("../examples/journal.rs")]
 //! ```
 //!
