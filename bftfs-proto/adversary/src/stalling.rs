@@ -3,6 +3,12 @@
 //!
 //! `campaign` ends the views of others, `reign` proposes in its own, and `foresight` predicts the
 //! requests of idle clients.
+//!
+//! The role `staller` combines these moves anew whenever it is deposed. It claims to recover until
+//! it is granted a view of its own, floods the primary, and proposes the renewals of idle mounts
+//! before they exist. It withholds its NEW-VIEW, a proposal or a request, leaves out clients or one
+//! backup, and delays by just less than a timeout. The role `usurper` is one fixed combination: as
+//! many view changes as it can get, and then the longest delays.
 
 mod campaign;
 mod foresight;
