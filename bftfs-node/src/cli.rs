@@ -147,6 +147,7 @@ enum Command {
     /// Make a running replica remove what is left of erased and removed files from its packs,
     /// journal and bucket, and wait for that. Exit code 0 if nothing is left, 1 if something is, 2
     /// if that cannot be told. Run it beside each replica
+    #[command(after_help = purge::HELP)]
     Purge {
         /// The replica's status socket
         #[arg(long, default_value = "/var/lib/bftfs/status.sock")]

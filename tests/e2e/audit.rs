@@ -1,4 +1,4 @@
-//! `docs/evidence.md`, from its own text.
+//! The example of `docs/receipts.md`, from its own text.
 
 use std::io::Read as _;
 use std::process::{Command, Stdio};
@@ -26,6 +26,23 @@ const SETTING: &str = r"
     mkdir auditor
 ";
 
+/// What the auditor refuses besides the changed byte of the page.
+const FORGERIES: &str = "```console
+auditor$ mkdir renamed && cp copy/log renamed/draft
+auditor$ bftfs-check-receipt signers 2 $id receipt renamed
+REFUSED: other names, types or sizes
+missing './log'
+extra './draft'
+1 missing, 1 extra, 0 changed
+auditor$ cp -r receipt blamed && sed -i 's/32 wrote [0-9]*/32 wrote 1/' blamed/authors
+auditor$ bftfs-check-receipt signers 2 $id blamed copy
+REFUSED: a list was changed: 'authors'
+auditor$ cp -r receipt alone && cp alone/east.sig alone/north.sig
+auditor$ bftfs-check-receipt signers 2 $id alone copy
+'north.sig' does not count: SIGNERS-FILE does not list its key for north
+REFUSED: too few signatures, 1 of 2: 'east'
+```";
+
 #[test]
 fn a_log_reaches_the_auditor_although_one_organisation_cheats() {
     with_options(
@@ -34,8 +51,8 @@ fn a_log_reaches_the_auditor_although_one_organisation_cheats() {
             options.byzantine = [(1, Lie { role: "wrong-reads".into(), on_signal: false })].into();
         },
         |lab| {
-            let page = page("evidence.md")?;
-            let (live, later) = page.split_once("## The auditor").context("no auditor")?;
+            let page = page("receipts.md")?;
+            let (live, later) = page.split_once("### Check a receipt").context("no auditor")?;
             let prelude = format!("cd '{}'\n{}", lab.cluster.beside(".").display(), prelude(lab)?);
             // The mounts end with these namespaces, when the input of `cat` is closed.
             let mut unshare = Command::new("unshare");
@@ -61,7 +78,7 @@ fn a_log_reaches_the_auditor_although_one_organisation_cheats() {
             run_script(&mut bash(), &format!("{prelude}{SETTING}"))?;
             run(live)?;
             (0..lab.cluster.replicas()).try_for_each(|id| lab.cluster.kill(id))?;
-            run(later)?;
+            run(&format!("{later}{FORGERIES}"))?;
             Ok(holder.wait().map(drop)?)
         },
     );

@@ -18,6 +18,16 @@ use serde::Deserialize;
 use super::progress::progress_bar;
 use super::text::plain;
 
+/// The end of `--help`.
+pub(crate) const HELP: &str = "It waits for erasures to end, and up to 100 s for mounts to let \
+    removed files go. After five minutes without progress it gives up, and the replica goes \
+    on. If the replica restarts, run it again. On Amazon S3, the key needs s3:ListBucket and \
+    s3:ListBucketVersions. To remove a faulty client's requests, move the files *-requests out \
+    of evidence/, and restart the replica.\n\n\
+    --json prints `purged`, `left`, `names`, `not_checked`, `open_inodes`, `visited_bytes`, \
+    `cold_name` and `listing_error`. `left` counts `open_files`, `backup`, `transfer`, \
+    `damaged`, `bucket`, `keep_dead`, `unknown`, `evidence`, `no_room`, `undeleted`, \
+    `journal`, `former_data`, `former_names`, `versions`, `snapshots` and `checkpoint`.";
 const POLL: Duration = Duration::from_millis(200);
 const ATTEMPTS_MAX: usize = 4;
 /// For how long mounts may take to let removed files go, and anything else to make progress.

@@ -122,7 +122,7 @@ impl Life<'_> {
         self.bash(ALICE, &format!("umount $mount; {MOUNT}"))
     }
 
-    /// `docs/snapshots.md`. With the shortest interval, snapshots fall into the later steps.
+    /// `docs/retention.md`. With the shortest interval, snapshots fall into the later steps.
     fn keep_history(&mut self) -> Result<()> {
         self.hosts.agree(EAST, NORTH, "retain audit --for 7y")?;
         self.bash(BOB, "mkdir $record/audit; both 'seq 20000 >>audit/log'")?;

@@ -1,5 +1,4 @@
 # shellcheck shell=bash
-PATH=$(dirname "$PAGE")/../scripts:$PATH
 store() { recipe 'copy 20 secret:20'; }
 # A trace would have the texts of the recipe's errors.
 check() { (set +x; recipe 'lsf -R'); }

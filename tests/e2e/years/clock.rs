@@ -12,7 +12,7 @@ use bftfs_dev::testbed::Testbed;
 const DAY_SECS: u64 = 24 * 60 * 60;
 /// Each step begins at 00:15, so no midnight passes during it.
 const BEGIN_SECS: u64 = 15 * 60;
-/// What a step counts for periods, and what the replicas add to each: `docs/snapshots.md`.
+/// What a step counts for periods, and what the replicas add to each: `docs/retention.md`.
 const STEP_SECS: u32 = 15 * 60;
 const MARGIN_SECS: u32 = 31 * 60;
 /// A period ends this much before its last step does, since the work in a step takes time too.

@@ -38,6 +38,10 @@ const UNCHECKED: u8 = 2;
 /// The arguments of `bftfs-node backup`.
 #[derive(Args)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
+#[command(after_help = "--json also prints `rechecked_bytes`, `repaired_blocks`, \
+    `lost_blocks`, which only earlier backups can need, and the `plain_backups` beside an \
+    encrypted one. `verify --json` gives its reasons as each backup's `error` or `unchecked`. \
+    See also bftfs-backups(7).")]
 pub(crate) struct Backup {
     #[command(subcommand)]
     command: Option<Command>,

@@ -1,4 +1,4 @@
-//! Root on a client destroys all it can, and the others recover as `docs/snapshots.md` says.
+//! Root on a client destroys all it can, and the others recover as `docs/retention.md` says.
 
 use anyhow::{Context as _, Result};
 

@@ -18,6 +18,12 @@ use crate::tools::admin::wording::runs::{action, exact_date, format_run, key_of}
 use crate::tools::progress::progress_count;
 use crate::tools::text::shown;
 
+/// The end of `--help`.
+pub(super) const HELP: &str = "`made` means that the file had these bytes when it got its name \
+    or was changed in its grace, and `wrote` that they were appended. The time is that of the \
+    first byte. The key is - if none was registered. The name ends in ? if only the id \
+    matches, as after a new key or an import, and is - for an unknown client. --json prints an \
+    object for each line.";
 const NO_KEY: &str = "note: no key is recorded for a client that only the cluster file lists. For \
                       later bytes, run `bftfs-node admin set CLIENT --certificate FILE`";
 

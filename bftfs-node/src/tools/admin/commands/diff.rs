@@ -19,6 +19,11 @@ use crate::tools::progress::progress_names;
 use crate::tools::text::shown;
 
 #[derive(Args)]
+#[command(after_help = "M means that the name belongs to another file, or that an attribute \
+    other than atime differs. A rename shows as - and +. E marks an erased file whose contents \
+    could not be compared. The exit code is 0 whether or not anything has changed.\n\n\
+    --json prints the list `changes`, each with a `path` and a `change`: `added`, `removed`, \
+    `changed` or `erased`.")]
 pub(super) struct Diff {
     /// The earlier snapshot
     old: String,

@@ -131,6 +131,7 @@ enum Command {
     Reservations,
     /// Show which client has added each byte of a retained file, or of all below a directory. Each
     /// line has: path, start, end, `made` or `wrote`, client, key, user, time, the client's name
+    #[command(after_help = authors::HELP)]
     Authors {
         #[command(flatten)]
         file: arguments::RetainedPath,

@@ -32,6 +32,12 @@ const SHOWN_MAX: usize = 12;
 const LISTED_ANSWERS_MAX: u64 = 32;
 
 #[derive(Args)]
+#[command(after_help = "A line `kept:` names each file that stays. --json prints `erased`, \
+    `files`, `snapshots`, and `kept` with each `path`, `inode` and `reason`.\n\n\
+    The reason is `linked` if the file has a name elsewhere: only its name here is removed. It \
+    is `later` if the file was made, changed or lost a name after the first request, and \
+    `held` if a hold covers it. It is `earlier` if it had this path in a directory that was \
+    moved or removed since: erase it under its present path, or erase that directory.")]
 pub(super) struct Erase {
     #[command(flatten)]
     target: RetainedPath,

@@ -18,6 +18,13 @@ use crate::tools::admin::connection::{Session, TOO_EARLY};
 use crate::tools::{progress::progress_names, text::shown};
 
 #[derive(Args)]
+#[command(after_help = "It needs an administrator that may act as root. Ages are measured by \
+    the clock of periods, never by mtime, and a name can appear five minutes late. It leaves \
+    out all below a directory that is too young, what is held or in a grace, empty files that \
+    were made with mode 0, a directory to which a client is confined, and each directory above \
+    a name that is left out.\n\n\
+    --json prints a line with `path` and `inode` for each name. --null leaves out paths of \
+    more than 4095 bytes, which rm cannot take, and warns.")]
 pub(super) struct Expired {
     #[command(flatten)]
     top: arguments::RetainedPath,

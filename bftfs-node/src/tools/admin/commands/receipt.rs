@@ -36,6 +36,8 @@ const SIGNER_BYTES_MAX: usize = 64;
 const MODE: u32 = 0o750;
 
 #[derive(Args)]
+#[command(after_help = "--json prints `out`, `snapshot`, `names`, `bytes`, `statement` and \
+    `signer`. See also bftfs-receipts(7).")]
 pub(super) struct Receipt {
     /// The snapshot; with --latest, a schedule
     snapshot: String,

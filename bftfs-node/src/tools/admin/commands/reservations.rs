@@ -25,6 +25,9 @@ const BYTES_PER_MEMORY: i64 = 64;
 const LOG_MEMORY_BYTES: i64 = 120_000;
 
 #[derive(Args)]
+#[command(after_help = "It needs that much free room. By default, --inodes is at least 64 and \
+    --memory at least 64 KiB; with --bytes 0, both are 0. If the cluster's metadata is \
+    unbounded, --memory is a 64th of --bytes.")]
 pub(super) struct Reserve {
     /// The retained directory, such as audit or /audit
     #[arg(value_parser = OsStringValueParser::new().try_map(|path| name_in_root(&path)))]
