@@ -1,4 +1,30 @@
 //! The cluster's members, its quorums, and every limit of the protocol.
+//!
+//! These are all limits, each with the function by which the receiver checks it:
+//!
+//! - `CHECKPOINT_INTERVAL_SEQS`: `on_checkpoint`.
+//! - `WINDOW_SEQS`, `WINDOW_SLOTS`: `slot`, `check_change`, `within_window`.
+//! - `PIPELINE_BATCHES`: `is_within_pipeline`.
+//! - `UNDECIDED_BATCHES_MAX`: `may_run_ahead`.
+//! - `BATCH_REQUESTS_MAX`, `OPERATION_BYTES_MAX`, `SESSION_SLOTS`, `SIGNED_TOGETHER_MAX`,
+//!   `SIGNED_DEPTH_MAX`, `RESULT_BYTES_MAX`, `NUDGE_BYTES_MAX`, `READ_OBJECTS_MAX`,
+//!   `RECALL_OBJECTS_MAX`, `MESSAGE_STEPS_MAX`, `REPLICAS_MAX`: `check` of the message.
+//! - `BATCH_BYTES_MAX`, `REQUEST_HEADER_BYTES_MAX`: `is_within_bytes`.
+//! - `MESSAGE_BYTES_MAX`: `verify`, before decoding.
+//! - `RECORD_BYTES_MAX`: it follows from the others, and `append` asserts it.
+//! - `CLIENT_SESSIONS_MAX`: `open`.
+//! - `SESSION_NANOS`, `SESSION_STEP_NANOS`, `SESSION_LEAP_NANOS`: `age_sessions`.
+//! - `CLIENT_PROMISES_MAX`, `CLIENT_PENDING_BYTES_MAX`, `CLIENT_PENDING_REQUESTS_MAX`,
+//!   `REPLICA_PENDING_BYTES_MAX`, `REPLICA_PENDING_REQUESTS_MAX`: `has_room`.
+//! - `TIME_BOUND_NANOS`, `TIME_LAG_NANOS`: `check_time`.
+//! - `STATUS_BUSY_NANOS`: `on_status`.
+//! - `EPOCH_VIEWS`: `check_change`, `check_new_view`.
+//! - `POSTPONED_VOTES`, `POSTPONED_NANOS`, `FAST_AFTER_BATCHES`, `FAST_AFTER_BATCHES_MAX`,
+//!   `FAST_FORGIVEN_BATCHES`, `LAST_ANSWER_NANOS`, `RESULT_INLINE_BYTES_MAX`,
+//!   `RESULT_CACHED_BYTES_MAX`, `BULK_BYTES`, `UNOFFERED_BYTES_MAX`, `URGENT_SLOT`,
+//!   `SESSION_USE_NANOS`, `LEASE_NANOS`, `FETCH_PAUSE_NANOS`, `FETCH_BLOCK_PAUSE_NANOS`,
+//!   `FETCH_BLOCKS_MAX`, `STATUS_IDLE_NANOS`, `CHAIN_STEPS_MAX`, `VIEW_TIMEOUT_NANOS`,
+//!   `VIEW_TIMEOUT_NANOS_MAX`: nothing, since they limit a member's own actions.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;

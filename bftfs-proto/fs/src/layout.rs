@@ -31,6 +31,7 @@
 //! delegation    19 last             Delegation: files up to this number, which one session uses
 //! holder        20                  number of sessions that have delegations
 //!               20 session          Holder: what a session has sent of its changes
+//!               20 session 1        the count and the last time of its express lane
 //! home          21 last             Home: files up to this number, which can be delegated again
 //! level         22                  Levels: what the programs of the replicas can do
 //! replicas      23                  Replicas: those that got another key or address
@@ -39,6 +40,7 @@
 //! guard         25                  number of logged changes, if the cluster is guarded
 //!               25 0                the same if it is not
 //!               25 0 0              Lone: the entries for snapshots without approvals
+//!               25 0 0 0            the cluster began with another one's state (`succession.rs`)
 //!               25 number           AdminLogEntry: a change, and who asked for it
 //! granted       26 session          Rule: under which its delegations were granted, unless free
 //! intact        27 top              empty: no directory was moved out of this home
@@ -103,7 +105,7 @@ pub mod table {
     macro_rules! tables {
         ($($name:ident = $number:literal, versioned: $is_versioned:literal;)*) => {
             $(
-                /// See `docs/on-disk.md`.
+                /// See the comment of `layout.rs`.
                 pub const $name: u8 = $number;
             )*
 

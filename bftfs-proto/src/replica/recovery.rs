@@ -5,7 +5,8 @@
 //! It must not vote where it may have voted before. From the STATUS of n-f others it derives bounds
 //! for that: a sequence number two windows above the highest proven stable checkpoint, and a view
 //! two above the highest of theirs. Until its own stable checkpoint and its view have reached both,
-//! it executes what the others decide, and counts as faulty.
+//! it executes what the others decide, and counts as faulty. It executes nothing from an empty
+//! state, since the cluster may have begun with a backup.
 //!
 //! A *new* replica does not know whether it has lost a disk. It does not vote either, and asks for
 //! no bounds, until its driver has found that out.

@@ -134,14 +134,11 @@ fn the_table_of_limits_is_complete() {
     });
     let limits: BTreeSet<&str> = limits.filter_map(|line| Some(line.split_once(':')?.0)).collect();
 
-    let protocol = read(root.join("../docs/protocol.md"));
-    let section = protocol.split("## Limits").nth(1).expect("it has that section");
-    let section = section.split("\n## ").next().expect("it ends");
-    let rows: Vec<&str> = section.lines().filter(|line| line.starts_with("| `")).collect();
-    let cells = rows.iter().filter_map(|row| row[2..].split_once(" | "));
+    let comment = config.split("\n\n").next().expect("the module has a comment");
+    let cells = comment.split("//! - ").skip(1).filter_map(|item| item.split_once(':'));
     let (named, checks): (Vec<&str>, Vec<&str>) = cells.unzip();
     let named: BTreeSet<&str> = named.into_iter().flat_map(quoted).collect();
-    assert_eq!(named, limits, "docs/protocol.md and config.rs have the same limits");
+    assert_eq!(named, limits, "the comment of config.rs names all its limits");
 
     let sources = ["frame", "message", "replica"].map(|file| root.join(format!("src/{file}.rs")));
     let parts = std::fs::read_dir(root.join("src/replica")).expect("it is there");

@@ -41,8 +41,8 @@ impl<W: Workload> World<W> {
     /// What I14 allows for former keys.
     ///
     /// One view change for each key without a barrier, once more than f backups have refused a
-    /// request of the first primary for its signature (`docs/protocol.md`, what the mechanisms rely
-    /// on). Byzantine backups may refuse anything, but a correct one has to be among them.
+    /// request of the first primary for its signature (`docs/protocol.md`, a new key). Byzantine
+    /// backups may refuse anything, but a correct one has to be among them.
     pub(super) fn views_for_former_keys(&self) -> u64 {
         let primary = Principal::Replica(self.cluster.primary(View(0))).to_string();
         let has_refused = |id: &ReplicaId| {

@@ -14,7 +14,7 @@ use fastrand::Rng;
 
 /// The site without a replica.
 pub(crate) const AWAY: usize = 4;
-/// As in `docs/network.md`.
+/// As in `docs/protocol.md`, queues.
 const QUEUED_BYTES_MAX: u64 = 96 << 20;
 const SLICE: u64 = 2 * MILLI;
 /// For so long a connection keeps its weight.
