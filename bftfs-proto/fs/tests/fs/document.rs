@@ -1,8 +1,10 @@
-//! `docs/semantics.md` names every test, and only tests that exist.
+//! `statements.txt` gives each statement of `docs/semantics.md` its tests. It names every test of
+//! the modules here, and only tests that exist.
 
 use std::collections::BTreeSet;
 
 const DOCUMENT: &str = include_str!("../../../../docs/semantics.md");
+const INDEX: &str = include_str!("statements.txt");
 const TESTS: [(&str, &str); 34] = [
     ("acl", include_str!("acl.rs")),
     ("admission", include_str!("history/admission.rs")),
@@ -39,20 +41,61 @@ const TESTS: [(&str, &str); 34] = [
     ("work", include_str!("work.rs")),
     ("xattr", include_str!("xattr.rs")),
 ];
+/// Modules of which only some tests are named.
+const OTHERS: [(&str, &str); 8] = [
+    ("answers", include_str!("../../../file-client/tests/client/behind/answers.rs")),
+    ("behind", include_str!("../../../file-client/tests/client/behind.rs")),
+    ("behind::memory", include_str!("../../../file-client/tests/client/behind/memory.rs")),
+    ("closing", include_str!("history/closing.rs")),
+    ("custody", include_str!("../../../file-client/tests/client/custody.rs")),
+    ("expired", include_str!("history/expired.rs")),
+    ("long_values", include_str!("long_values.rs")),
+    ("succession", include_str!("succession.rs")),
+];
 
-#[test]
-fn every_promise_has_its_test_and_every_test_its_promise() {
+fn tests_of(modules: &[(&str, &str)]) -> BTreeSet<String> {
     let mut tests = BTreeSet::new();
-    for (module, source) in TESTS {
+    for (module, source) in modules {
         for part in source.split("#[test]").skip(1) {
             let name = part.split("fn ").nth(1).and_then(|rest| rest.split('(').next());
             tests.insert(format!("{module}::{}", name.expect("a test is a function")));
         }
     }
-    let quoted: BTreeSet<&str> = DOCUMENT.split('`').skip(1).step_by(2).collect();
-    let ours =
-        |name: &&str| TESTS.iter().any(|(module, _)| name.starts_with(&format!("{module}::")));
-    let named: BTreeSet<String> = quoted.into_iter().filter(ours).map(Into::into).collect();
+    tests
+}
+
+/// The lines of the index, without comments.
+fn entries() -> impl Iterator<Item = &'static str> {
+    INDEX.lines().filter(|line| !line.is_empty() && !line.trim_start().starts_with('#'))
+}
+
+/// The items of the document's lists, each in one line and without the markup of links.
+fn statements() -> impl Iterator<Item = String> {
+    DOCUMENT.split("\n- ").skip(1).map(|item| {
+        let item = item.replace("\n  ", " ").replace('[', "");
+        let mut parts = item.split("](");
+        let first = parts.next();
+        first.into_iter().chain(parts.filter_map(|part| Some(part.split_once(')')?.1))).collect()
+    })
+}
+
+#[test]
+fn every_promise_has_its_test_and_every_test_its_promise() {
+    let others = tests_of(&OTHERS);
+    let named = entries().filter_map(|line| line.strip_prefix("    ")).map(String::from);
+    let named: BTreeSet<String> = named.filter(|name| !others.contains(name)).collect();
+    let tests = tests_of(&TESTS);
     let either: Vec<_> = named.symmetric_difference(&tests).collect();
-    assert!(either.is_empty(), "only in the document or only in the tests: {either:#?}");
+    assert!(either.is_empty(), "only in statements.txt or only in the tests: {either:#?}");
+}
+
+#[test]
+fn the_index_has_the_statements_of_the_document_in_their_order() {
+    let mut beginnings = entries().filter(|line| !line.starts_with(' '));
+    for statement in statements() {
+        let beginning = beginnings.next();
+        let is_named = beginning.is_some_and(|it| statement.starts_with(it));
+        assert!(is_named, "statements.txt has {beginning:?} in the place of {statement:?}");
+    }
+    assert_eq!(beginnings.next(), None, "only in statements.txt");
 }
