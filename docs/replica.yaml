@@ -1,5 +1,27 @@
 # One replica of bftfs, for Kubernetes or `podman kube play`; containers.md says how to run it.
 # The Secret and the volume's claim are made apart, so that they outlive a deletion of this.
+#
+# For Kubernetes, push the image to your registry, and put its name below. NODE is the node that has
+# the replica's address. The claim must give an ext4 or XFS disk that fits the capacity. Then run
+# these commands, and go on with the first start in containers.md:
+#
+#   kubectl label node NODE bftfs=replica
+#   kubectl create secret generic bftfs-keys \
+#       --from-file /etc/bftfs/replica.crt --from-file /etc/bftfs/replica.key
+#   kubectl create -f - <<END
+#   apiVersion: v1
+#   kind: PersistentVolumeClaim
+#   metadata: {name: bftfs-data}
+#   spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 25Gi}}}
+#   END
+#   kubectl apply -f docs/replica.yaml
+#   replica() { kubectl exec -i deployment/bftfs -- "$@"; }
+#
+# Because of hostPort, the namespace needs the Pod Security level "privileged". With a Service in
+# its place, the pod meets the level "restricted". Give the Service
+# `publishNotReadyAddresses: true`: a replica becomes ready only after it has reached the others.
+#
+# podman 4.3 ignores fsGroup. It knows only the liveness probe, and runs it only under systemd.
 apiVersion: apps/v1
 kind: Deployment
 metadata:

@@ -205,6 +205,11 @@ enum Command {
         watch: bool,
         /// For monitoring: print the verdict in the first line, and exit as a Nagios plugin does,
         /// with 0 (OK), 1 (WARNING), 2 (CRITICAL) or 3 (UNKNOWN)
+        ///
+        /// It is CRITICAL if this replica does not answer, there is no quorum, execution is
+        /// stalled, more than f replicas have failed, or a replica or a connected client is faulty.
+        /// It is UNKNOWN if the usage is wrong, this user may not use the socket, or the reply has
+        /// no verdict. With several sockets, the worst finding comes first and counts
         #[arg(long, conflicts_with_all = ["json", "watch"])]
         check: bool,
     },

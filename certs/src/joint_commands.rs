@@ -182,7 +182,7 @@ impl Request {
         println!("They run: bftfs-node admin add {name} --certificate FILE --out cluster.toml \\");
         println!("    {RULE}");
         println!("Put that file in {}, and check it with `bftfs-certs show`", dir.display());
-        println!("An administrator, or a user with a new key, needs other steps: docs/recovery.md");
+        println!("An administrator, or a user with a new key, needs other steps: docs/repair.md");
         Ok(())
     }
 }

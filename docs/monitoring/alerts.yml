@@ -1,4 +1,4 @@
-# Alert rules for Prometheus. `docs/operations.md` says what to do about each.
+# Alert rules for Prometheus. `docs/operations.md` says what to do about them.
 groups:
   - name: bftfs
     rules:
@@ -61,7 +61,10 @@ groups:
         annotations:
           summary: The last backup at {{ $labels.instance }} is more than two days old
       # These two remember a job whose metric has gone, whatever Prometheus keeps, until it runs on
-      # any host. They survive two days without Prometheus.
+      # any host. They survive two days without Prometheus. Jobs whose labels differ only in
+      # `instance` count as one, so give the target of each further job a label such as `site`. To
+      # end a job for good, put 9e99 in place of its time in its .prom file, and remove that line
+      # after ten minutes.
       - record: job:bftfs_backup_timestamp_seconds:last
         expr: >-
           max without (instance) (bftfs_backup_timestamp_seconds)
@@ -138,7 +141,14 @@ groups:
         annotations:
           summary: The mount at {{ $labels.instance }} does not answer
       - alert: BftfsViewsChange
-        # A slow cluster tries other primaries by design.
+        # A slow cluster tries other primaries by design. The label `reason` of
+        # bftfs_suspicions_total says why a replica wanted another primary:
+        #   Overdue   it did not have a request executed in time, or held up a change of replicas
+        #   Absent    it did not begin its view in time
+        #   Slow      it keeps a mount waiting
+        #   Clock     it proposes times far from this replica's clock
+        #   Rejected  it sent an invalid message or two proposals for one number; or an operator
+        #             or a recovering replica asked for another view
         expr: >-
           increase(bftfs_view_changes_total[10m])
           - sum without (primary) (increase(bftfs_slow_views_total[10m])) > 3

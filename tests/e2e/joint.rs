@@ -1,5 +1,5 @@
 //! The life of a joint cluster, as its organisations see it: each on a host of its own, with the
-//! commands of `docs/joint-clusters.md`.
+//! commands of `docs/administration.md`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Adds, removes and replaces replicas while the cluster runs, as `docs/one-owner.md` says.
+//! Adds, removes and replaces replicas while the cluster runs, as `docs/administration.md` says.
 //!
 //! The new machine is a folder beside the old one. When the old replica has ended, `replica-N`
 //! becomes a link to the new folder.

@@ -1,5 +1,5 @@
 //! Names the files whose contents are lost, and writes an archive of the rest
-//! (`docs/lost-files.md`, decision 0043). The replica or backup is only read.
+//! (`docs/repair.md`, decision 0043). The replica or backup is only read.
 
 mod left_out;
 mod paths;

@@ -131,7 +131,7 @@ impl Life<'_> {
         self.under_load(|| self.cannot_change_the_log(BOB))
     }
 
-    /// `docs/recovery.md`. The replica has cold packs, as has one of its sources.
+    /// `docs/repair.md`. The replica has cold packs, as has one of its sources.
     fn lose_disk(&self) -> Result<()> {
         self.under_load(|| {
             self.destroy_disk(NORTH)?;
@@ -143,7 +143,7 @@ impl Life<'_> {
         })
     }
 
-    /// `docs/joint-clusters.md`. The auditor gets back the rule that the last release has logged.
+    /// `docs/administration.md`. The auditor gets back the rule that the last release has logged.
     fn replace_west(&mut self) -> Result<()> {
         self.hosts.admin(WEST, "revoke auditor", 0)?;
         self.under_load(|| self.hosts.expel_west())?;

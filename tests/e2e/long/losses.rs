@@ -1,4 +1,4 @@
-//! `docs/lost-files.md` on Garage, with a server for each replica: after each disaster, exactly the
+//! `docs/repair.md` on Garage, with a server for each replica: after each disaster, exactly the
 //! named files are missing.
 
 use std::fs::{self, File, Permissions};

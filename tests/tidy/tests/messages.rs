@@ -2,7 +2,7 @@
 
 use crate::source::Text;
 
-const PAGE: &str = "docs/troubleshooting.md";
+const PAGE: &str = "docs/repair.md";
 
 /// Each row begins with a message in code font, in which `…` stands for what varies.
 pub(crate) fn violations(files: &[Text]) -> Vec<String> {

@@ -325,7 +325,7 @@ impl StatusReport {
             }
             () if self.stall.is_some() => {
                 "it waits for contents. Bring back a bucket or replica that has them, or see \
-                 docs/lost-files.md"
+                 docs/repair.md"
             }
             () if !active => return Some(self.why_not_begun()),
             () if lag > LAG_MAX => return Some(format!("it is {lag} batches behind")),

@@ -250,7 +250,7 @@ impl Facts {
             (damaged > 0).then(|| {
                 format!(
                     "{damaged} blocks here are damaged: check the disk or bucket that the log \
-                     names. If no replica has them, see docs/lost-files.md"
+                     names. If no replica has them, see docs/repair.md"
                 )
             }),
             (self.refused_blocks > 0).then(|| {

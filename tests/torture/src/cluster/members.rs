@@ -1,4 +1,4 @@
-//! Changes the members with the commands of `docs/one-owner.md`, and checks that all follow.
+//! Changes the members with the commands of `docs/administration.md`, and checks that all follow.
 
 use std::fs;
 use std::net::SocketAddr;

@@ -31,8 +31,8 @@ impl Archive {
         self.world.write(&mut self.store).unwrap();
     }
 
-    /// A file of 100 blocks and two blocks for each log, the proportion of `docs/capacity.md`, with
-    /// a checkpoint after each `step` bytes of the logs.
+    /// A file of 100 blocks and two blocks for each log, the proportion of `docs/operations.md`,
+    /// with a checkpoint after each `step` bytes of the logs.
     fn day(&mut self, day: u64, step: usize) {
         let first = day * (LOGS + 1);
         (0..100).for_each(|block| self.put(first + LOGS, block, BLOCK));

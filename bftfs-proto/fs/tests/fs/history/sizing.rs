@@ -1,4 +1,4 @@
-//! The formula for metadata in `docs/capacity.md`.
+//! The formula for metadata in `docs/operations.md`.
 
 use bftfs_fs::agreed_capacity;
 
