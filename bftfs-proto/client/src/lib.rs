@@ -3,13 +3,6 @@
 //! [`Files`] reads and writes by path, without FUSE and without root:
 //!
 //! ```no_run
-//!
-//! A large write has up to eight parts under way within the file, and those that extend it are sent
-//! one by one, so that none leaves a hole. Large files are read ahead, and reads use a cache of 64
-//! MiB. [`Files::append`] takes one ordered operation if the file exists. A call in a directory
-//! that is delegated to a mount waits until that mount has returned it. Special files give EINVAL.
-//! After a restore, `bftfs-certs follow` makes all calls fail with [`Cause::NoAnswer`]: connect
-//! again.
 #![doc = include_str!("../examples/journal.rs")]
 //! ```
 //!
@@ -19,8 +12,18 @@
 #![doc = include_str!("../examples/shared_log.rs")]
 //! ```
 //!
-//! Below them, a [`ClientHandle`] runs a [`ClientHost`](bftfs_file_client::ClientHost) on the links
-//! to the replicas, and its [`Connection`] takes calls from any thread. Mounts use these too.
+//! A large write has up to eight parts under way within the file, and any of them may be written if
+//! it fails. Parts that extend the file are sent one by one, so that none leaves a hole. Large
+//! files are read ahead, and reads use a cache of 64 MiB. [`Files::append`] takes one ordered
+//! operation if the file exists. A call in a directory that is delegated to a mount waits until
+//! that mount has returned it. Special files give EINVAL.
+//!
+//! A call that fails at its deadline may still take effect. So do not repeat an append then, as a
+//! `BufWriter` does. After a restore, `bftfs-certs follow` makes all calls fail with
+//! [`Cause::NoAnswer`]: connect again.
+//!
+//! Below [`Files`], a [`ClientHandle`] runs a [`ClientHost`](bftfs_file_client::ClientHost) on the
+//! links to the replicas, and its [`Connection`] takes calls from any thread. Mounts use these too.
 
 mod connection;
 mod driver;
