@@ -1,4 +1,4 @@
-//! Programs that follow `docs/mount.md` of 0.5.0 must keep compiling. Never change this code.
+//! Programs that follow `docs/library.md` of 0.5.0 must keep compiling. Never change this code.
 
 use std::error::Error;
 use std::io::{self, BufRead as _, BufReader};
