@@ -147,6 +147,7 @@ enum Command {
     /// Make a running replica remove what is left of erased and removed files from its packs,
     /// journal and bucket, and wait for that. Exit code 0 if nothing is left, 1 if something is, 2
     /// if that cannot be told. Run it beside each replica
+    #[command(after_help = purge::HELP)]
     Purge {
         /// The replica's status socket
         #[arg(long, default_value = "/var/lib/bftfs/status.sock")]
@@ -204,6 +205,11 @@ enum Command {
         watch: bool,
         /// For monitoring: print the verdict in the first line, and exit as a Nagios plugin does,
         /// with 0 (OK), 1 (WARNING), 2 (CRITICAL) or 3 (UNKNOWN)
+        ///
+        /// It is CRITICAL if this replica does not answer, there is no quorum, execution is
+        /// stalled, more than f replicas have failed, or a replica or a connected client is faulty.
+        /// It is UNKNOWN if the usage is wrong, this user may not use the socket, or the reply has
+        /// no verdict. With several sockets, the worst finding comes first and counts
         #[arg(long, conflicts_with_all = ["json", "watch"])]
         check: bool,
     },

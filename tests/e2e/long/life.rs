@@ -122,7 +122,7 @@ impl Life<'_> {
         self.bash(ALICE, &format!("umount $mount; {MOUNT}"))
     }
 
-    /// `docs/snapshots.md`. With the shortest interval, snapshots fall into the later steps.
+    /// `docs/retention.md`. With the shortest interval, snapshots fall into the later steps.
     fn keep_history(&mut self) -> Result<()> {
         self.hosts.agree(EAST, NORTH, "retain audit --for 7y")?;
         self.bash(BOB, "mkdir $record/audit; both 'seq 20000 >>audit/log'")?;
@@ -131,7 +131,7 @@ impl Life<'_> {
         self.under_load(|| self.cannot_change_the_log(BOB))
     }
 
-    /// `docs/recovery.md`. The replica has cold packs, as has one of its sources.
+    /// `docs/repair.md`. The replica has cold packs, as has one of its sources.
     fn lose_disk(&self) -> Result<()> {
         self.under_load(|| {
             self.destroy_disk(NORTH)?;
@@ -143,7 +143,7 @@ impl Life<'_> {
         })
     }
 
-    /// `docs/joint-clusters.md`. The auditor gets back the rule that the last release has logged.
+    /// `docs/administration.md`. The auditor gets back the rule that the last release has logged.
     fn replace_west(&mut self) -> Result<()> {
         self.hosts.admin(WEST, "revoke auditor", 0)?;
         self.under_load(|| self.hosts.expel_west())?;
