@@ -4,6 +4,7 @@ mod delays;
 mod guides;
 mod life;
 mod losses;
+mod newcomers;
 mod short_disks;
 
 use std::fs;

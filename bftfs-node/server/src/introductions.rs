@@ -189,7 +189,7 @@ fn shows_votes(from: ReplicaId, said: &Message, cluster: &Cluster, me: ReplicaId
         if has_come { (cluster.begun(), cluster.first_view()) } else { (Seq(0), View(0)) };
     // A batch that a peer has accepted from this key is its vote, too.
     let is_own = |view| cluster.primary(view) == me;
-    let shows = if let Message::Status(status) = said {
+    if let Message::Status(status) = said {
         let earlier = usize::try_from(begun.0.saturating_sub(status.executed.0));
         let slots = earlier.ok().and_then(|it| status.slots.get(it..)).unwrap_or_default();
         let least = if is_own(status.view) { SlotStatus::Accepted } else { SlotStatus::Prepared };
@@ -198,17 +198,16 @@ fn shows_votes(from: ReplicaId, said: &Message, cluster: &Cluster, me: ReplicaId
             || slots.iter().any(|slot| *slot >= least);
         // It shows no votes of earlier views. Until the next begins, its VIEW-CHANGE does.
         let may_hide = status.view > first && !slots.is_empty();
-        (shows || !may_hide || status.active).then_some(shows || may_hide)?
+        (shows || !may_hide || status.active).then_some(shows || may_hide)
     } else if let Message::ViewChange(change) = said
         && change.replica == from
     {
         let proposed = change.accepted.iter().filter(|vote| is_own(vote.view));
-        change.stable > begun || change.prepared.iter().chain(proposed).any(|vote| vote.seq > begun)
+        let mut votes = change.prepared.iter().chain(proposed);
+        Some(change.stable > begun || votes.any(|vote| vote.seq > begun))
     } else {
-        return None;
-    };
-    // With fewer than four replicas, no recovery could end.
-    Some(shows && !(has_come && cluster.f() == 0))
+        None
+    }
 }
 
 #[cfg(test)]

@@ -91,6 +91,23 @@ fn replicas_that_were_upgraded_vouch_for_no_key_of_that_time() {
 }
 
 #[test]
+fn a_late_founder_among_three_recovers_beside_replicas_that_were_upgraded() {
+    let mut cluster = Cluster::format(3, None, LEVEL);
+    (0..2).for_each(|id| cluster.start_one(id));
+    let alice = cluster.client("alice");
+    mkdir(&alice, "before").unwrap();
+    for id in 0..2 {
+        cluster.kill(id);
+        fs::remove_file(cluster.data(id).join("introductions")).unwrap();
+    }
+    cluster.start_all();
+    cluster.wait_until(2, |status| status["is_new"] == false && status["recovering"] == false);
+    assert!(has_recovered(&cluster, 2));
+    cluster.kill(0);
+    assert_eq!(mkdir(&alice, "before"), Err(Errno::EEXIST));
+}
+
+#[test]
 fn the_introductions_of_former_data_let_nobody_vote() {
     let mut cluster = Cluster::start(4);
     mkdir(&cluster.client("alice"), "before").unwrap();

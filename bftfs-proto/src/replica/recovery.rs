@@ -2,10 +2,10 @@
 //! participates without voting (Castro & Liskov, OSDI'00 section 4, without the secure
 //! coprocessor).
 //!
-//! It must not vote where it may have voted before. From the STATUS of n-f others it derives bounds
-//! for that: a sequence number two windows above the highest proven stable checkpoint, and a view
-//! two above the highest of theirs. Until its own stable checkpoint and its view have reached both,
-//! it executes what the others decide, and counts as faulty.
+//! It must not vote where it may have voted before. From the STATUS of a quorum of others it
+//! derives bounds for that: a sequence number two windows above the highest proven stable
+//! checkpoint, and a view two above the highest of theirs. Until its own stable checkpoint and its
+//! view have reached both, it executes what the others decide, and counts as faulty.
 //!
 //! A *new* replica does not know whether it has lost a disk. It does not vote either, and asks for
 //! no bounds, until its driver has found that out.
@@ -141,7 +141,8 @@ impl<S: Service> Replica<S> {
             return;
         }
         recovering.views.insert(from, status.view);
-        if recovering.views.len() < self.cluster.n() - self.cluster.f() {
+        // They share a correct replica with each earlier quorum, and can reach the bounds alone.
+        if recovering.views.len() < self.cluster.quorum() {
             return;
         }
         // This replica has voted at most a window above a checkpoint that was stable at that time,

@@ -50,7 +50,7 @@ fn a_recovering_replica_executes_but_does_not_vote() {
 }
 
 #[test]
-fn the_bounds_follow_from_the_proven_status_of_n_minus_f_replicas() {
+fn the_bounds_follow_from_the_proven_status_of_a_quorum() {
     let mut node = listener();
     assert_eq!(until(&node.receive(replica(0), &status(0, 0, None))), None);
     assert_eq!(
@@ -65,6 +65,17 @@ fn the_bounds_follow_from_the_proven_status_of_n_minus_f_replicas() {
     assert_eq!(bounds, Some((Seq(2 * L), View(3))));
     let (node, _) = node.restart();
     assert_eq!(node.replica.status().listening, Some(Some((2 * L, 3))), "it stays so");
+}
+
+/// Among three, n-f would be more than all others. Among six, it would be all of them.
+#[test]
+fn a_quorum_of_the_others_is_needed_and_enough_in_a_cluster_of_any_size() {
+    for (n, quorum) in [(3, 2), (4, 3), (5, 4), (6, 4), (7, 5)] {
+        let mut node = Node::with_journal(0, n, vec![Record::Recovery(Recovery::Begun)]).0;
+        let last =
+            (1..n).find(|id| until(&node.receive(replica(*id), &status(0, 0, None))).is_some());
+        assert_eq!(last, Some(quorum), "n={n}");
+    }
 }
 
 #[test]
