@@ -48,8 +48,8 @@ pub(crate) struct Introductions {
     /// What the file has. Nobody is told anything else.
     saved: Option<Kept>,
     has_warned: bool,
-    /// The directory has been in use without a usable file.
-    has_missed: bool,
+    /// So many replicas, from the first, may have voted while the directory had no usable file.
+    missed: usize,
     /// Those who have answered this run, and whether they name another directory.
     objects: BTreeMap<ReplicaId, bool>,
 }
@@ -80,8 +80,9 @@ impl Introductions {
         let (is_new, first) = (is_blank && !is_alone, BTreeMap::new());
         let mut kept = saved.clone().unwrap_or(Kept { own, is_new, first });
         kept.is_new &= !has_recovered;
-        let (has_missed, objects) = (saved.is_none() && !is_blank, BTreeMap::new());
-        Ok(Self { data: data.to_owned(), kept, saved, has_warned: false, has_missed, objects })
+        let (missed, objects) =
+            (if saved.is_none() { voters(remains) } else { 0 }, BTreeMap::new());
+        Ok(Self { data: data.to_owned(), kept, saved, has_warned: false, missed, objects })
     }
 
     pub(crate) fn is_new(&self) -> bool {
@@ -91,7 +92,7 @@ impl Introductions {
     /// Due once `file` has the members of the state, and before the journal gets a record: from
     /// then on, only the file tells that the directory is new.
     pub(crate) fn begin(&mut self, file: &ClusterFile) -> anyhow::Result<()> {
-        let missed = file.replicas.iter().filter(|_| self.has_missed);
+        let missed = file.replicas.iter().take(self.missed);
         self.kept.first.extend(missed.map(|it| (it.key, UNSEEN)));
         ensure!(self.save() || !self.is_new(), "cannot write in {}", self.data.display());
         Ok(())
@@ -178,6 +179,15 @@ impl Introductions {
         }
         self.saved.as_ref() == Some(&self.kept)
     }
+}
+
+/// Of how many replicas, from the first, a directory shows votes, as [`shows_votes`] counts them. A
+/// founding that has lacked its quorum has at most the proposals of the first primary.
+fn voters(remains: &Remains) -> usize {
+    let is_proposal = |it: &Record| matches!(it, Record::Accepted { view: View(0), .. });
+    let has_had_quorum = remains.checkpoint.is_some_and(|root| root.seq > Seq(0))
+        || remains.records.iter().any(|it| !is_proposal(it) && !matches!(it, Record::View(_)));
+    if has_had_quorum { usize::MAX } else { remains.records.iter().any(is_proposal).into() }
 }
 
 /// Whether a peer that runs 0.5.0 shows that anybody has voted since the key of `me` became a

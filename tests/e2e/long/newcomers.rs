@@ -87,6 +87,20 @@ fn a_mixed_founding_serves_under_a_primary_of_today() -> Result<()> {
     run("found 4; begin $NEW 0 1; begin $OLD 2 3; work; votes 0 1; stop 3; work")
 }
 
+/// Only the first primary has shown a vote, and it loses its disk.
+#[test]
+fn a_founding_that_is_upgraded_before_it_has_a_quorum_serves() -> Result<()> {
+    run(r"
+        found 5; begin $OLD 0 1 2
+        until status 1 --json | jq -e '.counters.sent.prepare' &&
+            status 2 --json | jq -e '.counters.sent.prepare'
+        do
+            $OLD/bftfs-node admin --timeout 3s --dir ca/client-admin list || :
+        done
+        lose 0; stop 1 2; start $NEW 1 2; begin $NEW 0 3 4; work; recovers 0; stop 1; work
+    ")
+}
+
 #[test]
 fn a_new_key_takes_the_place_of_a_backup_and_another_is_added() -> Result<()> {
     run(r"
