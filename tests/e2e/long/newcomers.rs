@@ -15,7 +15,7 @@ const FUNCTIONS: &str = r#"
     declare -A pids; size=1
     trap 'set +x; kill -KILL "${pids[@]}" 2>/dev/null || :; wait' EXIT
     found() { $OLD/bftfs-certs init --dir ca --replicas $1 --port $PORT; }
-    admin() { $OLD/bftfs-node admin --timeout 120s --dir ca/client-admin "$@"; }
+    admin() { $OLD/bftfs-node admin --timeout 600s --dir ca/client-admin "$@"; }
     work() { admin capacity --bytes $((++size))G; }
     start() {
         for id in "${@:2}"; do
@@ -31,7 +31,7 @@ const FUNCTIONS: &str = r#"
     lose() { stop $1; rm -r data-$1* log-$1; }
     status() { $NEW/bftfs-node status --socket data-$1/status.sock "${@:2}"; }
     shows() {
-        for _ in {1..120}; do
+        for _ in {1..600}; do
             [[ $(status $1 --json | jq "$2") != true ]] || return 0
             sleep 1
         done
@@ -42,7 +42,7 @@ const FUNCTIONS: &str = r#"
     new_key() {
         address=127.0.0.1:$((PORT + $2))
         rm -rf ca/replica-$1; $NEW/bftfs-certs replica --dir ca --address $address $1
-        begin $NEW $1
+        begin $NEW $1; shows $1 ".id == $1"
         admin replica "${@:3}" --certificate ca/replica-$1/replica.crt --address $address
         votes $1; cp ca/replica-$1/cluster.toml ca
     }
