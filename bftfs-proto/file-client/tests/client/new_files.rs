@@ -188,7 +188,8 @@ fn other_files_and_other_writes_wait_as_before() {
     let (old, exempt) = (rig.make("old"), rig.create(0, ROOT, "paged"));
     rig.files_mut(0).disable_async_append(exempt.open);
     rig.outside(crate::rig::calls::write(old, 0, "old")).unwrap();
-    let waiting = [rig.create(0, audit, "f"), rig.create(0, ROOT, "old"), exempt];
+    let retained = ["f", "g"].map(|name| rig.create(0, audit, name));
+    let waiting = [retained[0], retained[1], rig.create(0, ROOT, "old"), exempt];
     let early = [rig.create(0, shared, "f"), rig.create(0, shared, "g")];
     assert_eq!(rig.sent(kind!(RetainedTop)), 4, "one for each directory, or new file in the root");
     let part = |append| Operation::Write { ino: new.ino, offset: 0, append, data: "a".into() };

@@ -24,7 +24,7 @@ use super::jobs::{Job, Kind, State};
 use super::order::{Key, Name};
 use super::{Answer, DONE, IO_ERROR, Pending, Step, attributes, call_of};
 
-/// The most directories that are remembered not to be retained.
+/// The most directories of which it is remembered whether they are retained.
 const DIRECTORIES_MAX: usize = 4096;
 /// A write may clear these bits of a mode.
 const SET_ID: u16 = 0o6000;
@@ -80,7 +80,7 @@ impl Step<'_> {
             && self.behind.appends.batching.is_some()
             && !self.behind.owns(ino)
             && ino != ROOT
-            && !self.session.files.unretained.contains(&ino)
+            && !self.session.files.retained.contains_key(&ino)
         {
             let question = call_of(&call.credentials, Operation::RetainedTop { ino });
             self.ask(Pending::Retention(ino), question, How::Read);
@@ -89,12 +89,12 @@ impl Step<'_> {
 
     pub(super) fn learn_retention(&mut self, ino: Ino, answer: &Answer) {
         self.session.end(Key::Retention(ino), 0);
-        let known = &mut self.session.files.unretained;
-        if let Ok(Ok(Response::RetainedTop(None))) = answer {
+        let known = &mut self.session.files.retained;
+        if let Ok(Ok(Response::RetainedTop(top))) = answer {
             if known.len() >= DIRECTORIES_MAX {
                 known.pop_first();
             }
-            known.insert(ino);
+            known.insert(ino, top.is_some());
         }
     }
 
@@ -167,7 +167,7 @@ impl Step<'_> {
         }
         let seen = file.seen?;
         let is_batched = matches!(job.call.operation, Operation::Write { append: false, .. })
-            && file.made_in.is_some_and(|it| files.unretained.contains(&it))
+            && file.made_in.is_some_and(|it| files.retained.get(&it) == Some(&false))
             && seen.mode & SET_ID == 0;
         let blank_until =
             if (file.changes, seen.size) == (1, 0) { file.blank_until } else { Mono(0) };

@@ -14,7 +14,7 @@
 //! is sent for an open file, and an open waits for a release of its file that is under way.
 
 use alloc::boxed::Box;
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use bftfs_fs::internals::{Acl, AclKind};
@@ -34,8 +34,8 @@ use super::{Answer, INVALID, OWN_TICKETS, Pending, Step};
 pub(super) struct Files {
     pub(super) handles: BTreeMap<OpenId, Handle>,
     pub(super) open: BTreeMap<Ino, OpenFile>,
-    /// Directories, and open files that were made in the root, that are known not to be retained.
-    pub(super) unretained: BTreeSet<Ino>,
+    /// Whether directories, and open files that were made in the root, are retained.
+    pub(super) retained: BTreeMap<Ino, bool>,
     /// The jobs that remove each name, by number, and whether it was looked up meanwhile.
     removals: BTreeMap<(Name, u64), bool>,
 }
@@ -271,7 +271,7 @@ impl Step<'_> {
         if file.opens == 0
             && let Some(file) = files.remove(&ino)
         {
-            self.session.files.unretained.remove(&ino);
+            self.session.files.retained.remove(&ino);
             // No retained file is delegated.
             let finishes = file.is_unfinished && !self.behind.owns(ino);
             if finishes {
