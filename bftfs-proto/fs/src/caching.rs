@@ -68,8 +68,12 @@ impl Caching for FileSystem {
         let way = attributes.as_ref().map(|known| KnownResult::SameAs(known.key.clone()));
         let mut lasting = paths::known_rights(&seen, &call.operation, &outcome);
         let own = if let (Some((parent, name)), Some(way)) = (found(&call.operation), &way) {
-            let lookup = seen.name(parent, name, way.clone());
+            let mut lookup = seen.name(parent, name, way.clone());
             if let Ok(Response::Attributes(found)) = &outcome {
+                // Making a file changes its rights, but only its attributes depend on them.
+                if !matches!(call.operation, Operation::Lookup { .. }) {
+                    lookup.objects.retain(|object| *object != rights(found.ino));
+                }
                 lasting.extend(paths::known_way(&lookup, found));
             }
             Some(lookup)

@@ -202,3 +202,18 @@ fn neither_a_strict_lookup_nor_a_hidden_name_comes_from_the_cache() {
     assert_eq!(rig.busy(&root(), "d", ino), 10);
     assert_eq!(rig.requests.last().unwrap().how, How::Ordered);
 }
+
+#[test]
+fn the_name_of_a_new_file_stays_known_when_its_maker_sets_attributes() {
+    let mut rig = Rig::caching();
+    let parent = rig.directory("d");
+    for (name, make) in [("f", create(parent, "f")), ("e", mkdir(parent, "e"))] {
+        let ino = attributes(rig.call(0, plain(make))).ino;
+        let look = || plain(Operation::Lookup { parent, name: name.into() });
+        let set = attributes(rig.call(0, plain(protect(ino, 0o700, 7))));
+        let before = rig.requests.len();
+        assert_eq!((attributes(rig.call(0, look())), rig.requests.len()), (set, before));
+        let set = attributes(rig.outside(protect(ino, 0o500, 8)));
+        assert_eq!(attributes(rig.call(0, look())), set, "another client has changed it");
+    }
+}
