@@ -209,6 +209,7 @@ fn scenes_of_level_6(script: &mut Script) {
     script.first_scene("admissions with a subtree", (of_level_5.0, 2), seals::admissions);
     script.first_scene("closed restores", of_level_5, successions::readmissions);
     script.first_scene("erasure from snapshots", of_level_5, level6::erasure);
+    script.first_scene("large custodies", of_level_5, custody::large);
 }
 
 fn cluster_file() -> String {

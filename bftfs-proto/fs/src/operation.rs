@@ -666,7 +666,8 @@ pub enum Operation {
     },
     /// From now on this session keeps the locks of a range of files that is delegated to it, also
     /// after the delegation. Operations on them give [`crate::Errno::EBUSY`]. Returns
-    /// [`Response::Data`] with the range and its locks, or [`crate::Errno::EAGAIN`].
+    /// [`Response::Data`] with the range and its locks, or [`crate::Errno::EAGAIN`]. From level 6
+    /// on, the number of locks that it may hand back follows.
     TakeCustody {
         /// Any of the files.
         ino: Ino,

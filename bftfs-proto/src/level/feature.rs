@@ -58,6 +58,7 @@ features! {
     4 RisingTimes "No change in a log gets the time of one in an earlier log.",
     4 BoundedGrants "A grant reads a bounded number of records, and each takes a step.",
     6 Lanes "Logs have two lanes. A change in one gives a file a later ctime than it has.",
+    6 LargeCustodies "A custody can end with as many locks as a file can have. Its answer says so.",
     // Files.
     2 RenamesAcrossRanges "A delegated rename finds a loop through directories of other ranges.",
     2 WhiteoutAcls "A whiteout needs room for the ACL that it inherits.",

@@ -4,6 +4,7 @@ use bftfs_fs::Errno::{EAGAIN, EBUSY, EINVAL};
 use bftfs_fs::{Ino, LockClass, LockKind, Operation, ROOT};
 use bftfs_proto::codec;
 
+use super::level6::rise;
 use super::script::{Script, create, lock, lock_all, mkdir, mkdir_delegated, redelegate};
 
 /// Hands back read locks of owner 1, each with its file and its first and last byte. They name a
@@ -55,7 +56,7 @@ pub(super) fn refusals(s: &mut Script) {
     let wrong = [(later, 0, 0), (ROOT, 0, 0), (ino, 1, 0), (ino, 0, 1 << 63)];
     s.refuse(holder, EINVAL, wrong.map(|lock| hand_back(ino, &[lock])));
     let raw = |locks: Vec<u8>| Operation::ReturnCustody { ino, locks: locks.into() };
-    s.refuse(holder, EINVAL, [vec![1], vec![0; (32 << 10) + 1]].map(raw));
+    s.refuse(holder, EINVAL, [vec![1], vec![0; (64 << 10) + 1]].map(raw));
     let locks = [(second, 0, 5), (second, 3, i64::MAX.unsigned_abs()), (top, 0, 0)];
     s.succeed(holder, [hand_back(ino, &locks), hand_back(ino, &[])]);
     s.succeed(other, [flock(ino, 22), Operation::GetLock { ino: second, lock }]);
@@ -72,9 +73,9 @@ pub(super) fn limits(s: &mut Script) {
     s.succeed(holder, [redelegate(ino)]);
     s.refuse(holder, EAGAIN, [take(ino)]);
     s.succeed(holder, [Operation::ReleaseLocks { ino, owner: 12 }, take(ino)]);
-    let locks: Vec<_> = (0..=512).map(|at| (ino, 2 * at, 2 * at)).collect();
+    let locks: Vec<_> = (0..=1024).map(|at| (ino, 2 * at, 2 * at)).collect();
     s.refuse(holder, EINVAL, [hand_back(ino, &locks)]);
-    s.succeed(holder, [hand_back(ino, &locks[1..])]);
+    s.succeed(holder, [hand_back(ino, &locks[..512])]);
 
     let tops: Vec<_> =
         (0..9).map(|name| s.file(holder, mkdir_delegated(ROOT, &name.to_string()))).collect();
@@ -89,4 +90,17 @@ pub(super) fn limits(s: &mut Script) {
     s.succeed(holder, [s.log(0, &[], &[lost]), take(lost), hand_back(lost, &[(lost, 0, 0)])]);
     s.close(holder);
     s.succeed(other, [redelegate(tops[1]), take(tops[1])]);
+}
+
+/// From level 6 on a custody can end with more locks than it can begin with.
+pub(super) fn large(s: &mut Script) {
+    let holder = s.open(2);
+    let top = s.file(holder, mkdir(ROOT, "large"));
+    let ino = s.file(holder, create(top, "file", 0o666));
+    s.succeed(holder, [redelegate(ino), take(ino)]);
+    let locks: Vec<_> = (1..=1024).map(|at| (ino, 2 * at, 2 * at)).collect();
+    s.refuse(holder, EINVAL, [hand_back(ino, &locks[..513])]);
+    rise(s);
+    s.succeed(holder, [take(ino), hand_back(ino, &locks)]);
+    s.refuse(holder, EAGAIN, [take(ino)]);
 }

@@ -11,7 +11,7 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::ops::RangeInclusive;
 
-use bftfs_fs::internals::{CUSTODY_LOCKS_MAX, LockTable};
+use bftfs_fs::internals::LockTable;
 use bftfs_fs::{Errno, Ino, Operation, Outcome, Response};
 use bftfs_proto::client::{Failure, How};
 use bftfs_proto::types::Mono;
@@ -21,7 +21,7 @@ use crate::faults::FileFault;
 
 use super::answers::outcome_of;
 use super::held::SESSION;
-use super::locks::{locked_file, releases_lock, takes_lock};
+use super::locks::{lock_of, locked_file, releases_lock, takes_lock};
 use super::new_names::NewNames;
 use super::waits::Waiting;
 use super::{Request, Submission, WriteBehind};
@@ -46,6 +46,8 @@ struct Custody {
     last: Ino,
     /// Its files and their locks, once the replicas have answered.
     taken: Option<(RangeInclusive<Ino>, LockTable)>,
+    /// How many locks the replicas take back.
+    locks_max: usize,
     is_returning: bool,
     is_asking: bool,
     retry_at: Option<Mono>,
@@ -166,16 +168,16 @@ impl WriteBehind {
         let (count, held) = (self.custodies.locks(), self.held.get_mut(&last)?);
         let custody = self.custodies.all.values_mut().find(|custody| custody.serves(ino))?;
         let (_, table) = custody.taken.as_mut()?;
-        let mut locks = table.get(ino);
-        let others = count - locks.held.len();
+        let before = table.get(ino, lock_of(&submission.call.operation));
+        let (others, mut locks) = (count - before.held.len(), before.clone());
         let outcome = held.lock(last, submission.call.clone(), (ino, &mut locks));
         // The replicas may let an open file keep its rights.
         if matches!(outcome, Ok(Response::Waiting | Response::Asked { .. }) | Err(Errno::EACCES))
-            || others + locks.held.len() > CUSTODY_LOCKS_MAX
+            || others + locks.held.len() > custody.locks_max
         {
             return None;
         }
-        table.set(ino, locks);
+        table.set(ino, &before, locks);
         (held.used, custody.used, custody.until) = (self.now, self.now, self.log.end());
         Some(outcome)
     }
@@ -202,6 +204,7 @@ impl WriteBehind {
                 let custody = Custody {
                     last,
                     taken: None,
+                    locks_max: 0,
                     is_returning: false,
                     is_asking: false,
                     retry_at: None,
@@ -248,8 +251,11 @@ impl WriteBehind {
         custody.is_asking = false;
         match outcome_of(result) {
             Some(Ok(Response::Data(data))) => {
-                (custody.taken, custody.used) =
-                    (LockTable::taken(&data.to_bytes(), SESSION), self.now);
+                if let Some((files, table, locks_max)) = LockTable::taken(&data.to_bytes(), SESSION)
+                {
+                    (custody.taken, custody.locks_max) = (Some((files, table)), locks_max);
+                }
+                custody.used = self.now;
             }
             Some(Ok(Response::Done)) => drop(self.custodies.all.remove(&ino)),
             Some(Err(Errno::EAGAIN | Errno::EOPNOTSUPP)) => {

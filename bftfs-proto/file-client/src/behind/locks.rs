@@ -1,6 +1,6 @@
 //! The forms of operations on locks. Those with a class also work in a delegation.
 
-use bftfs_fs::{Ino, LockClass, LockKind, LockQuestion, Operation};
+use bftfs_fs::{Ino, Lock, LockClass, LockKind, LockQuestion, Operation};
 
 /// Whether an operation takes, tests or releases locks. It is never logged: a log can be lost while
 /// a program relies on its lock.
@@ -21,6 +21,20 @@ pub(super) fn releases_lock(operation: &Operation) -> bool {
         operation,
         Operation::SetLock { .. } | Operation::SetLockOf { .. } | Operation::ReleaseLocks { .. }
     ) && !takes_lock(operation)
+}
+
+/// The one lock that it sets, tests or cancels.
+pub(super) fn lock_of(operation: &Operation) -> Option<Lock> {
+    let (Operation::SetLock { lock, .. }
+    | Operation::SetLockOf { lock, .. }
+    | Operation::GetLock { lock, .. }
+    | Operation::GetLockOf { lock, .. }
+    | Operation::CancelLock { lock, .. }
+    | Operation::CancelLockOf { lock, .. }) = *operation
+    else {
+        return None;
+    };
+    Some(lock)
 }
 
 /// The file whose locks an operation uses in any way.

@@ -1,7 +1,9 @@
 //! Locks that the holder of a delegation grants itself.
 
 use bftfs_file_client::{FileCall, Notice};
-use bftfs_fs::{Errno, Ino, Lock, LockClass, Operation, ROOT, Response};
+use bftfs_fs::{
+    Errno, FILE_LOCKS_MAX, Ino, LEVEL, Lock, LockClass, LockKind, Operation, ROOT, Response,
+};
 use bftfs_proto::client::{Failure, How};
 
 use crate::rig::calls::{DONE, EAGAIN, EIO, File, attributes, byte, plain};
@@ -24,7 +26,12 @@ pub(crate) fn ask(rig: &mut Rig) -> (Ino, File) {
 
 /// Owner 1 then has the first byte, which only its client knows.
 fn locked() -> (Rig, Ino, File) {
+    locked_at(LEVEL)
+}
+
+fn locked_at(level: u32) -> (Rig, Ino, File) {
     let mut rig = Rig::writing_behind();
+    rig.host = rig.host.at_level(level);
     let (top, file) = ask(&mut rig);
     assert!(is_local(&mut rig, file.lock(1)));
     (rig, top, file)
@@ -173,14 +180,73 @@ fn requests_that_fail_are_repeated_and_calls_meanwhile_count() {
 }
 
 #[test]
-fn many_locks_go_to_the_replicas() {
-    let (mut rig, top, file) = locked();
+fn below_level_6_many_locks_go_to_the_replicas() {
+    let (mut rig, top, file) = locked_at(5);
     let lock = |at: u64| file.set_lock(byte(100 + 2 * at, 1), false);
     assert_eq!((0..600).position(|at| !is_local(&mut rig, lock(at))), Some(510));
     recall(&mut rig, top);
     let other = rig.open(1, file.ino);
     for at in [0, 100, 1118, 1120] {
         assert_eq!(rig.call(1, other.set_lock(byte(at, 2), false)), EAGAIN);
+    }
+}
+
+#[test]
+fn a_mount_keeps_as_many_locks_as_a_file_can_have() {
+    let (mut rig, top, file) = locked();
+    let all = || (1..FILE_LOCKS_MAX as u64 - 1).map(|at| byte(100 + 2 * at, 1));
+    let sent = rig.requests.len();
+    for kind in [LockKind::Write, LockKind::Unlock, LockKind::Write] {
+        for lock in all() {
+            assert_eq!(rig.call(0, file.set_lock(Lock { kind, ..lock }, false)), DONE);
+        }
+    }
+    assert_eq!(rig.requests.len() - sent, 0);
+    assert_eq!(rig.call(0, file.set_lock(byte(50, 1), false)), Err(Errno::ENOLCK));
+    recall(&mut rig, top);
+    for lock in all().step_by(100).chain(all().next_back()) {
+        let test = Operation::GetLockOf { ino: file.ino, lock, class: LockClass::Fcntl };
+        assert_eq!(
+            rig.outside(test),
+            Ok(Response::Conflict(Some(Lock { owner: 0, pid: 0, ..lock })))
+        );
+    }
+}
+
+/// A mount executes a call on only some of its locks.
+#[test]
+fn locks_in_custody_give_the_results_of_the_replicas() {
+    for seed in 0..5 {
+        let (mut rig, top, kept) = locked();
+        let plain_file = rig.create(0, ROOT, "b");
+        for call in [plain_file.lock(1), plain_file.set_lock(byte(9, 9), false)] {
+            assert_eq!(rig.call(0, call), DONE);
+        }
+        let test = |file: File, lock| {
+            plain(Operation::GetLockOf { ino: file.ino, lock, class: LockClass::Fcntl })
+        };
+        let mut rng = fastrand::Rng::with_seed(seed);
+        for _ in 0..200 {
+            let kind = [LockKind::Read, LockKind::Write, LockKind::Unlock][rng.usize(..3)];
+            let (start, owner, what) = (rng.u64(..40), rng.u64(1..4), rng.u8(..20));
+            let lock = Lock { end: start + rng.u64(..4), kind, ..byte(start, owner) };
+            let call = |file: File| match what {
+                0 => file.set_lock(Lock { start: 0, end: 99, ..lock }, false),
+                1..6 => test(file, lock),
+                _ => file.set_lock(lock, false),
+            };
+            let (expected, sent) = (rig.call(0, call(plain_file)), rig.requests.len());
+            assert_eq!((rig.call(0, call(kept)), rig.requests.len()), (expected, sent), "{seed}");
+        }
+        recall(&mut rig, top);
+        for lock in (0..44).flat_map(|at| [1, 2, 3].map(|owner| byte(at, owner))) {
+            let lock = Lock { kind: LockKind::Unlock, ..lock };
+            assert_eq!(
+                rig.call(0, test(kept, lock)),
+                rig.call(0, test(plain_file, lock)),
+                "{seed}"
+            );
+        }
     }
 }
 
@@ -197,9 +263,11 @@ fn the_replicas_take_only_sound_locks_from_the_custodian() {
     assert_eq!(rig.outside(back(&[])), DONE, "without effect");
     let sound = lock(file.ino, 0, 5);
     let foreign = lock(rig.make("b"), 0, 0);
-    for locks in
-        [&[foreign][..], &[lock(file.ino, 1, 0)], &[lock(file.ino, 0, u64::MAX)], &[sound; 513]]
-    {
+    // Each lock of another process splits the first.
+    let inner = (1..=512).map(|at| [file.ino.0, 2 * at, 2 * at, 3, 77, 1, 2, 5]);
+    let splitting: Vec<_> = [lock(file.ino, 0, 9999)].into_iter().chain(inner).collect();
+    let (reversed, endless) = (lock(file.ino, 1, 0), lock(file.ino, 0, u64::MAX));
+    for locks in [&[foreign][..], &[reversed], &[endless], &[sound; 1025], &splitting] {
         assert_eq!(rig.call(0, plain(back(locks))), Err(Errno::EINVAL));
     }
     let directory = lock(Ino(file.ino.0 - 1), 0, 0);

@@ -22,20 +22,23 @@ use crate::attributes::{FileType, Ino};
 use crate::errno::Errno;
 use crate::layout::{self, FILE_BYTES_MAX, Inode, one, table};
 use crate::level::{Feature, has};
-use crate::operation::{Outcome, Response};
+use crate::operation::{Lock, Outcome, Response};
 use crate::sessions::ranges::Ranges;
 use crate::state::{Reader, Writer, limit};
 
-/// The most locks that a mount keeps itself. The replicas take so many back whatever their own
-/// limits are, and give no custody to a session that has more.
-pub const CUSTODY_LOCKS_MAX: usize = limit(512, 4);
+/// A session that has more locks gets no custody: a mount of 0.5.0 could not decode them. Below
+/// level 6, the replicas also take no more back.
+const CUSTODY_LOCKS_MAX: usize = limit(512, 4);
+/// The most locks that a mount keeps itself from level 6 on. The replicas take so many back
+/// whatever the limit of the session is.
+const KEPT_LOCKS_MAX: usize = limit(1024, 4);
 /// Custodies of one session.
 const CUSTODIES_MAX: usize = 8;
 /// More than the encoding of one lock takes, in bytes.
 const LOCK_BYTES_MAX: usize = 64;
 
-// Each lock that is handed back may split another.
-const _: () = assert!(2 * CUSTODY_LOCKS_MAX <= FILE_LOCKS_MAX);
+// The locks of a correct mount do not split each other when they are handed back, so they fit.
+const _: () = assert!(CUSTODY_LOCKS_MAX <= KEPT_LOCKS_MAX && KEPT_LOCKS_MAX <= FILE_LOCKS_MAX);
 
 /// A custody. Its key has the last number of the range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,17 +57,36 @@ impl LockTable {
         self.0.values().map(FileLocks::len).sum()
     }
 
-    /// The locks of a file.
-    pub fn get(&self, ino: Ino) -> FileLocks {
-        self.0.get(&ino).cloned().unwrap_or_default()
+    /// The locks of a file on which a call depends: all, unless it is about one `lock`. Then they
+    /// are those that touch its range, and another of its owner, who is told whether any is left.
+    pub fn get(&self, ino: Ino, lock: Option<Lock>) -> FileLocks {
+        let Some(all) = self.0.get(&ino) else { return FileLocks::default() };
+        let Some(Lock { start, end, owner, .. }) = lock else { return all.clone() };
+        let touches = |it: &&Claim| it.start <= end.saturating_add(1) && start <= it.end + 1;
+        let other = all.held.iter().find(|it| it.owner.number == owner && !touches(it));
+        let mut held: Vec<Claim> = all.held.iter().filter(touches).chain(other).copied().collect();
+        held.sort_unstable();
+        let users = held.iter().filter_map(|it| Some((it.owner, *all.users.get(&it.owner)?)));
+        FileLocks { users: users.collect(), held, waiting: Vec::new() }
     }
 
-    /// Replaces them.
-    pub fn set(&mut self, ino: Ino, locks: FileLocks) {
-        if locks.held.is_empty() {
+    /// Replaces what [`Self::get`] has returned.
+    pub fn set(&mut self, ino: Ino, before: &FileLocks, after: FileLocks) {
+        if *before == after {
+            return;
+        }
+        let all = self.0.entry(ino).or_default();
+        let mut old = before.held.iter().peekable();
+        all.held.retain(|it| old.next_if_eq(&it).is_none());
+        for claim in after.held {
+            all.held.insert(all.held.partition_point(|it| *it < claim), claim);
+        }
+        for owner in before.users.keys() {
+            all.users.remove(owner);
+        }
+        all.users.extend(after.users);
+        if all.held.is_empty() {
             self.0.remove(&ino);
-        } else {
-            self.0.insert(ino, locks);
         }
     }
 
@@ -77,15 +99,21 @@ impl LockTable {
         postcard::to_vec(&all).expect("locks serialise into memory").into()
     }
 
-    /// Decodes locks, and gives them to a session. `None` if they are malformed, too many, or of
-    /// other files.
-    fn decode(bytes: &[u8], files: &RangeInclusive<Ino>, session: SessionId) -> Option<Self> {
-        let bytes = (bytes.len() <= CUSTODY_LOCKS_MAX * LOCK_BYTES_MAX).then_some(bytes)?;
-        let all: Vec<(Ino, Claim, u32)> = postcard::from_bytes(bytes).ok()?;
+    /// Decodes locks, and gives them to a session. Also returns the bytes after them. `None` if
+    /// they are malformed, too many, or of other files. `is_large` chooses the limits of level 6.
+    fn decode<'a>(
+        bytes: &'a [u8],
+        files: &RangeInclusive<Ino>,
+        session: SessionId,
+        is_large: bool,
+    ) -> Option<(Self, &'a [u8])> {
+        let locks_max = if is_large { KEPT_LOCKS_MAX } else { CUSTODY_LOCKS_MAX };
+        let bytes = (bytes.len() <= locks_max * LOCK_BYTES_MAX).then_some(bytes)?;
+        let (all, rest): (Vec<(Ino, Claim, u32)>, _) = postcard::take_from_bytes(bytes).ok()?;
         let is_sound = |(ino, claim, _): &(Ino, Claim, u32)| {
             files.contains(ino) && claim.start <= claim.end && claim.end <= FILE_BYTES_MAX
         };
-        if all.len() > CUSTODY_LOCKS_MAX || !all.iter().all(is_sound) {
+        if all.len() > locks_max || !all.iter().all(is_sound) {
             return None;
         }
         let mut table = Self::default();
@@ -94,14 +122,21 @@ impl LockTable {
             let locks = table.0.entry(ino).or_default();
             locks.hold(&claim);
             locks.set_user(claim.owner, user);
+            if is_large && locks.len() > FILE_LOCKS_MAX {
+                return None;
+            }
         }
-        Some(table)
+        Some((table, rest))
     }
 
-    /// Decodes the answer to `TakeCustody`: the files, and their locks.
-    pub fn taken(bytes: &[u8], session: SessionId) -> Option<(RangeInclusive<Ino>, Self)> {
+    /// Decodes the answer to `TakeCustody`: the files, their locks, and how many the replicas take
+    /// back.
+    pub fn taken(bytes: &[u8], session: SessionId) -> Option<(RangeInclusive<Ino>, Self, usize)> {
         let ((first, last), locks) = postcard::take_from_bytes(bytes).ok()?;
-        Some((first..=last, Self::decode(locks, &(first..=last), session)?))
+        let (table, rest) = Self::decode(locks, &(first..=last), session, false)?;
+        let locks_max =
+            if rest.is_empty() { CUSTODY_LOCKS_MAX } else { postcard::from_bytes(rest).ok()? };
+        Some((first..=last, table, locks_max))
     }
 }
 
@@ -215,6 +250,10 @@ impl Writer<'_> {
         layout::store(self.tree, &key(last), &Custody { first, session: self.session });
         let mut answer = postcard::to_vec(&(first, last)).expect("numbers serialise");
         answer.extend(locks.encode());
+        // Mounts of 0.5.0 ignore what follows the locks.
+        if has(self.tree, Feature::LargeCustodies) {
+            answer.extend(postcard::to_vec(&KEPT_LOCKS_MAX).expect("numbers serialise"));
+        }
         Ok(Response::Data(answer.into()))
     }
 
@@ -222,8 +261,9 @@ impl Writer<'_> {
     /// programs have these locks already.
     pub(crate) fn return_custody(&mut self, ino: Ino, locks: &[u8]) -> Outcome {
         let Some(files) = self.reader().own_custody(ino) else { return Ok(Response::Done) };
-        let LockTable(mut all) =
-            LockTable::decode(locks, &files, self.session).ok_or(Errno::EINVAL)?;
+        let is_large = has(self.tree, Feature::LargeCustodies);
+        let (LockTable(mut all), _) =
+            LockTable::decode(locks, &files, self.session, is_large).ok_or(Errno::EINVAL)?;
         // A file may have been removed, or its creation lost.
         all.retain(|ino, _| {
             let inode: Option<Inode> = layout::load(self.tree, &layout::inode_key(*ino));
