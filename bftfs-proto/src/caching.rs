@@ -57,6 +57,11 @@ pub trait CacheView {
 
     /// The last key from `first` to `last`, with its result if that is still true.
     fn last_within(&mut self, first: &[u8], last: &[u8]) -> Option<(Bytes, Option<Bytes>)>;
+
+    /// Whether an object is known to be absent from a [new set](Caching::new_set).
+    fn lacks(&mut self, _set: Object, _member: Object) -> bool {
+        false
+    }
 }
 
 /// Answers in a client's cache, by operation. The defaults cache nothing.
@@ -81,6 +86,13 @@ pub trait Caching {
     /// answers may become possible that do not name it. So every fast read depends on that change.
     fn hides_others(&self, _object: Object) -> bool {
         false
+    }
+
+    /// The object of an empty set that an operation has made, such as a directory. One of its
+    /// [known](Self::known) answers must depend on that object. Whatever adds a member must change
+    /// it, and have the member's object in its scope if it has the set's.
+    fn new_set(&self, _operation: &Bytes, _result: &Bytes) -> Option<Object> {
+        None
     }
 
     /// The answers that follow from the result of an operation, which may itself be a change.

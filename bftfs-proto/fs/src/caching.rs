@@ -1,5 +1,6 @@
 //! What mounts may cache, and what their own operations may change.
 
+mod absent;
 pub(crate) mod paths;
 pub(crate) mod pieces;
 mod snapshots;
@@ -37,6 +38,10 @@ impl Caching for FileSystem {
         objects::is_delegation(object)
     }
 
+    fn new_set(&self, operation: &Bytes, result: &Bytes) -> Option<Object> {
+        absent::new_directory(operation, result)
+    }
+
     /// Names lead to the attributes of their files, which are kept once for each user. So neither
     /// writing nor reading a file makes a mount forget the way to it.
     fn known(&self, operation: &Bytes, result: &Bytes, objects: &[Object]) -> Vec<Known> {
@@ -67,6 +72,7 @@ impl Caching for FileSystem {
         };
         let way = attributes.as_ref().map(|known| KnownResult::SameAs(known.key.clone()));
         let mut lasting = paths::known_rights(&seen, &call.operation, &outcome);
+        lasting.extend(absent::known_search(&seen, &call.operation, &outcome));
         let own = if let (Some((parent, name)), Some(way)) = (found(&call.operation), &way) {
             let mut lookup = seen.name(parent, name, way.clone());
             if let Ok(Response::Attributes(found)) = &outcome {
@@ -105,7 +111,8 @@ pub fn find(call: &Call, cache: &mut dyn CacheView) -> Option<Outcome> {
         return Some(Ok(Response::Data(data.into())));
     }
     let key = call.operation.is_cached().then(|| call.encode())?;
-    let mut outcome = decode_outcome(&cache.get(&key)?).ok()?;
+    let Some(result) = cache.get(&key) else { return absent::find(call, cache) };
+    let mut outcome = decode_outcome(&result).ok()?;
     if let (&Operation::Readdir { ino, .. }, Ok(Response::Entries { entries, .. })) =
         (&call.operation, &mut outcome)
         && let Some(this) = entries.first_mut()

@@ -4,6 +4,7 @@
 //! numbers its leases, promises and recalls on one scale. So whether a promise stands is a
 //! comparison, and recalls need not look for the answers that they concern.
 
+mod sets;
 mod view;
 mod watch;
 
@@ -24,6 +25,8 @@ use crate::types::{Mono, Object, Principal, ReplicaId, SessionId};
 use super::calls::Call;
 use super::session::Leaving;
 use super::{Client, ClientOutput};
+
+use self::sets::NewSets;
 
 pub use watch::ChangeWatch;
 
@@ -208,6 +211,7 @@ pub(super) struct Cache {
     bytes_max: usize,
     sponsors: BTreeMap<ReplicaId, Sponsor>,
     answers: Answers,
+    sets: NewSets,
     /// What the ordered operations may change that are under way.
     changing: BTreeMap<Tag, Scope>,
     /// The last reads that were answered, with the digest of the answer and its keys.
@@ -228,6 +232,7 @@ impl Cache {
     /// Drops everything. A new session asks for new leases.
     fn reset(&mut self, now: Mono) {
         self.answers = Answers::default();
+        self.sets = NewSets::default();
         self.answered.clear();
         self.changing.clear();
         self.sponsors.clear();
@@ -255,6 +260,7 @@ impl Client {
             bytes_max,
             sponsors: BTreeMap::new(),
             answers: Answers::default(),
+            sets: NewSets::default(),
             changing: BTreeMap::new(),
             answered: VecDeque::new(),
             renew_at: self.now,
@@ -277,6 +283,7 @@ impl Client {
         let Some(digest) = call.answer else { return };
         let promises = call.tally.promises(&digest);
         let Some(cache) = self.cache.as_mut().filter(|_| !objects.is_empty()) else { return };
+        let new_set = cache.service.new_set(&call.submission.operation, result);
         let mut keys = Vec::new();
         let known = cache.service.known(&call.submission.operation, result, objects);
         for Known { key, result, objects } in known {
@@ -288,6 +295,14 @@ impl Client {
         cache.answered.push_back((call.tag, digest, keys));
         if cache.answered.len() > LATE_MAX {
             cache.answered.pop_front();
+        }
+        // The answer may be so late that this session has used the set already.
+        if let Some(set) = new_set
+            && self.is_current(&promises, &[set])
+            && let Some(cache) = &mut self.cache
+        {
+            let watch = ChangeWatch { era: cache.era, objects: Vec::from([set]), promises };
+            cache.sets.insert(set, watch);
         }
     }
 
@@ -357,7 +372,9 @@ impl Client {
     /// An ordered operation is sent: what it may change is not served until it is answered.
     pub(super) fn change_starts(&mut self, tag: Tag, operation: &Bytes) {
         if let Some(cache) = &mut self.cache {
-            cache.changing.insert(tag, cache.service.scope(operation));
+            let scope = cache.service.scope(operation);
+            cache.sets.change_starts(&scope);
+            cache.changing.insert(tag, scope);
         }
     }
 

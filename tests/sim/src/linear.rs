@@ -90,6 +90,10 @@ impl<S: Caching> Caching for Marked<S> {
         self.0.hides_others(object)
     }
 
+    fn new_set(&self, operation: &Bytes, result: &Bytes) -> Option<Object> {
+        self.0.new_set(&unmark(operation).1, result)
+    }
+
     fn known(&self, operation: &Bytes, result: &Bytes, objects: &[Object]) -> Vec<Known> {
         self.0.known(&unmark(operation).1, result, objects)
     }

@@ -27,7 +27,7 @@ pub enum Way {
 }
 
 /// The key of the lasting part of the answer to a call. No call is the start of another.
-fn lasting(call: &[u8]) -> Bytes {
+pub(super) fn lasting(call: &[u8]) -> Bytes {
     [call, &[0]].concat().into()
 }
 

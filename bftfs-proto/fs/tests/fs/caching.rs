@@ -78,7 +78,10 @@ fn check(before: &Readings, after: &Readings, changed: &BTreeSet<u64>) {
 
 /// What a client knows that caches everything that it can.
 #[derive(Default)]
-struct Cache(BTreeMap<Bytes, Known>);
+struct Cache(BTreeMap<Bytes, Known>, Sets);
+
+/// New sets, with the objects that may be in them.
+type Sets = BTreeMap<Object, BTreeSet<Object>>;
 
 impl CacheView for Cache {
     fn get(&mut self, key: &[u8]) -> Option<Bytes> {
@@ -93,17 +96,34 @@ impl CacheView for Cache {
         let result = self.get(&key);
         Some((key, result))
     }
+
+    fn lacks(&mut self, set: Object, member: Object) -> bool {
+        self.1.get(&set).is_some_and(|members| !members.contains(&member))
+    }
 }
 
 impl Cache {
     fn learn(&mut self, host: &Host, call: &Bytes, result: &Bytes, objects: &BTreeSet<u64>) {
         let objects: Vec<Object> = objects.iter().copied().map(Object).collect();
         let known = host.service.known(call, result, &objects);
+        if let Some(set) = host.service.new_set(call, result) {
+            assert!(known.iter().any(|known| known.objects.contains(&set)), "it is promised");
+            self.1.insert(set, BTreeSet::new());
+        }
         self.0.extend(known.into_iter().map(|known| (known.key.clone(), known)));
     }
 
     fn forget(&mut self, changed: &BTreeSet<u64>) {
         self.0.retain(|_, known| !known.objects.iter().any(|object| changed.contains(&object.0)));
+    }
+
+    /// An operation with this scope has changed these objects. Others than those are recalled.
+    fn add_members(&mut self, scope: &Scope, changed: &BTreeSet<u64>) {
+        let Scope::Objects(within) = scope else { return self.1.clear() };
+        self.1.retain(|set, members| {
+            members.extend(within.iter().filter(|_| within.contains(set)));
+            within.contains(set) || !changed.contains(&set.0)
+        });
     }
 
     /// Whatever is known is true.
@@ -154,6 +174,8 @@ proptest! {
             let Objects { read, changed } = host.tree.objects();
             let changed: BTreeSet<u64> = changed.into_iter().collect();
             cache.forget(&changed);
+            let scope = answered.as_ref().map(|(call, _)| host.service.scope(call));
+            cache.add_members(&scope.unwrap_or(Scope::Objects(Vec::new())), &changed);
             if let Some((call, result)) = answered {
                 let seen = changed.iter().copied().chain(read).collect();
                 cache.learn(&host, &call, &result, &seen);

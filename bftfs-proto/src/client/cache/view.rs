@@ -10,7 +10,7 @@ use crate::client::Client;
 use crate::replica::Fault;
 use crate::types::{Mono, Object, ReplicaId};
 
-use super::{Cache, Entry, Numbers};
+use super::{Cache, Numbers};
 
 /// The cache at the time `now`.
 struct Moment<'a> {
@@ -23,12 +23,14 @@ struct Moment<'a> {
 }
 
 impl Moment<'_> {
-    fn stands(&self, entry: &Entry) -> bool {
+    /// Whether what depends on these objects is as it was when these promises were made.
+    fn is_current(&self, promises: &[(ReplicaId, Numbers)], objects: &[Object]) -> bool {
         let stands = |(from, numbers): &&(ReplicaId, Numbers)| {
             let sponsor = self.cache.sponsors.get(from);
-            sponsor.is_some_and(|sponsor| sponsor.stands(*numbers, &entry.objects, self.now))
+            sponsor.is_some_and(|sponsor| sponsor.stands(*numbers, objects, self.now))
         };
-        entry.promises.iter().filter(stands).count() >= self.quorum
+        promises.iter().filter(stands).count() >= self.quorum
+            && (!self.is_changing(objects) || self.serves_changing)
     }
 
     fn is_changing(&self, objects: &[Object]) -> bool {
@@ -41,7 +43,7 @@ impl Moment<'_> {
     /// What is kept under a key, if it is true.
     fn find(&mut self, key: &[u8]) -> Option<KnownResult> {
         let entry = self.cache.answers.known.get(key)?;
-        if !self.stands(entry) || self.is_changing(&entry.objects) && !self.serves_changing {
+        if !self.is_current(&entry.promises, &entry.objects) {
             return None;
         }
         let result = entry.result.clone();
@@ -70,6 +72,11 @@ impl CacheView for Moment<'_> {
         let result = self.get(&key);
         Some((key, result))
     }
+
+    fn lacks(&mut self, set: Object, member: Object) -> bool {
+        let watch = self.cache.sets.without(set, member);
+        watch.is_some_and(|watch| self.cache.is_unbroken(self.now, watch, self.quorum))
+    }
 }
 
 impl Client {
@@ -77,6 +84,11 @@ impl Client {
         let quorum = self.cluster.quorum() - usize::from(self.has_fault(Fault::FewPromises));
         let serves_changing = self.has_fault(Fault::ServeChanging);
         Some(Moment { cache: self.cache.as_mut()?, now, quorum, serves_changing })
+    }
+
+    /// See [`Moment::is_current`].
+    pub(super) fn is_current(&mut self, by: &[(ReplicaId, Numbers)], objects: &[Object]) -> bool {
+        self.moment(self.now).is_some_and(|moment| moment.is_current(by, objects))
     }
 
     /// Has `read` answer a read from the cache, by keys that it names itself. An answer counts as a

@@ -11,14 +11,14 @@ use crate::caching::KnownResult;
 use crate::client::Client;
 use crate::types::{Mono, Object, ReplicaId};
 
-use super::Numbers;
+use super::{Cache, Numbers};
 
 /// The promises that came with one answer.
 #[derive(Clone, Debug)]
 pub struct ChangeWatch {
-    era: u64,
-    objects: Vec<Object>,
-    promises: Vec<(ReplicaId, Numbers)>,
+    pub(super) era: u64,
+    pub(super) objects: Vec<Object>,
+    pub(super) promises: Vec<(ReplicaId, Numbers)>,
 }
 
 impl Client {
@@ -36,19 +36,22 @@ impl Client {
     /// Whether no other session has completed a change of the watched objects.
     #[must_use]
     pub fn is_unbroken(&self, now: Mono, watch: &ChangeWatch) -> bool {
-        let Some(cache) = self.cache.as_ref().filter(|it| it.era == watch.era) else {
-            return false;
-        };
+        self.cache.as_ref().is_some_and(|it| it.is_unbroken(now, watch, self.cluster.quorum()))
+    }
+}
+
+impl Cache {
+    pub(super) fn is_unbroken(&self, now: Mono, watch: &ChangeWatch, quorum: usize) -> bool {
         let stands = |(from, numbers): &&(ReplicaId, Numbers)| {
-            cache.sponsors.get(from).is_some_and(|sponsor| {
+            self.sponsors.get(from).is_some_and(|sponsor| {
                 // Such an object stands for others, of which no recall tells once it has changed.
                 let is_kept = |object: &Object| match sponsor.recalls.get(object) {
-                    Some(last) if cache.service.hides_others(*object) => last.any <= numbers.1,
+                    Some(last) if self.service.hides_others(*object) => last.any <= numbers.1,
                     last => last.is_none_or(|last| last.foreign <= numbers.1),
                 };
                 sponsor.stands(*numbers, &[], now) && watch.objects.iter().all(is_kept)
             })
         };
-        watch.promises.iter().filter(stands).count() >= self.cluster.quorum()
+        self.era == watch.era && watch.promises.iter().filter(stands).count() >= quorum
     }
 }

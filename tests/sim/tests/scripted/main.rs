@@ -3,6 +3,7 @@
 //!
 //! Tests whose names begin with `control_` run a script without its decisive step.
 
+mod absent_names;
 mod admin;
 mod answers;
 mod barriers;

@@ -1,0 +1,125 @@
+//! A mount knows which names are absent from a directory that it has made.
+
+use bftfs_fs::{
+    Errno, Ino, Operation, Outcome, ROOT, RenameMode, Response, SetAttributes, XattrMode,
+};
+use bftfs_proto::message::{Message, Reply, Tag};
+use bftfs_sim::scripted::End::Mount;
+use bftfs_sim::scripted::*;
+
+const ABSENT: Outcome = Err(Errno::ENOENT);
+
+fn ino(outcome: &Outcome) -> Ino {
+    let Ok(Response::Attributes(found)) = outcome else { panic!("{outcome:?}") };
+    found.ino
+}
+
+/// A mount that caches, and its new directory, in which it has looked for a name.
+fn made(net: &mut Net) -> (usize, Ino) {
+    let maker = net.mount_with(1, key(101), true);
+    let top = ino(&net.plain(maker, mkdir(ROOT, "top")));
+    assert_eq!(look(net, maker, top, "first"), (ABSENT, false));
+    assert_eq!(look(net, maker, top, "new"), (ABSENT, true));
+    (maker, top)
+}
+
+/// The outcome of a lookup, and whether it came without a request.
+fn look(net: &mut Net, mount: usize, parent: Ino, name: &str) -> (Outcome, bool) {
+    let ticket = net.begin_plain(mount, lookup(parent, name));
+    let is_cached = net.outcomes.contains_key(&ticket);
+    (net.wait(ticket).expect("an answer"), is_cached)
+}
+
+/// Afterwards the cache does not have the attributes of the file.
+fn outdate(net: &mut Net, mount: usize, ino: Ino) {
+    let (name, value, mode) = ("user.a".into(), "b".into(), XattrMode::Create);
+    net.call(mount, Operation::Setxattr { ino, name, value, mode }).unwrap();
+}
+
+#[test]
+fn only_the_first_lookup_of_an_absent_name_is_sent() {
+    let net = &mut Net::new(4);
+    let (maker, top) = made(net);
+    for name in (0..50).map(|number| number.to_string()) {
+        assert_eq!(look(net, maker, top, &name), (ABSENT, true));
+        let new = net.plain(maker, mkdir(top, &name));
+        assert_eq!(look(net, maker, top, &name), (new.clone(), true));
+        outdate(net, maker, ino(&new));
+        assert_eq!(ino(&look(net, maker, top, &name).0), ino(&new));
+    }
+    assert_eq!(look(net, maker, top, &"x".repeat(256)).0, Err(Errno::ENAMETOOLONG));
+}
+
+#[test]
+fn a_name_that_another_mount_has_made_is_found() {
+    for is_delegated in [false, true] {
+        let net = &mut Net::new(4);
+        let ((maker, top), other) = (made(net), net.default_mount(2));
+        for name in ["a", "b", "c", "d", "e", "f"].into_iter().filter(|_| is_delegated) {
+            net.open(other, top, name);
+        }
+        let new = net.open(other, top, "new").ino;
+        assert_eq!(look(net, maker, top, "second"), (ABSENT, false));
+        assert_eq!(ino(&look(net, maker, top, "new").0), new);
+    }
+}
+
+#[test]
+fn so_is_one_that_was_made_while_the_mount_heard_nothing() {
+    let net = &mut Net::new(4);
+    let ((maker, top), other) = (made(net), net.mount(2));
+    net.lose(move |packet| packet.to == Mount(maker));
+    let new = ino(&net.call(other, mkdir(top, "new")));
+    net.heal();
+    net.run(70 * SECOND);
+    assert_eq!(look(net, maker, top, "second"), (ABSENT, false));
+    assert_eq!(ino(&look(net, maker, top, "new").0), new);
+}
+
+#[test]
+fn so_is_one_that_the_mount_has_renamed() {
+    let net = &mut Net::new(4);
+    let (maker, top) = made(net);
+    let old = ino(&net.plain(maker, mkdir(ROOT, "old")));
+    let (name, new_name, mode) = ("old".into(), "new".into(), RenameMode::NoReplace);
+    let rename =
+        Operation::Rename { parent: ROOT, name, new_parent: top, new_name, mode, keep: false };
+    net.plain(maker, rename).unwrap();
+    assert_eq!(ino(&look(net, maker, top, "new").0), old);
+}
+
+/// Another thread has found the directory, and has made a file whose lookup is not cached.
+#[test]
+fn so_is_one_that_the_mount_has_made_before_it_heard_of_the_directory() {
+    let net = &mut Net::new(4);
+    let maker = net.mount_with(1, key(101), true);
+    let mut first = None;
+    net.rule(move |packet| match packet.message {
+        Message::Reply(Reply { tag: tag @ Tag::Ordered(..), .. })
+            if *first.get_or_insert(tag) == tag =>
+        {
+            Routing::Hold
+        }
+        _ => Routing::Pass,
+    });
+    let making = net.submit(maker, mkdir(ROOT, "top"));
+    net.run(20 * MILLI);
+    let top = ino(&net.call(maker, lookup(ROOT, "top")));
+    let new = ino(&net.call(maker, mkdir(top, "new")));
+    outdate(net, maker, new);
+    assert!(!net.outcomes.contains_key(&making));
+    net.heal();
+    assert_eq!(ino(&net.wait(making).expect("an answer")), top);
+    assert_eq!(look(net, maker, top, "first"), (ABSENT, false));
+    assert_eq!(ino(&look(net, maker, top, "new").0), new);
+}
+
+#[test]
+fn a_change_of_rights_is_noticed() {
+    let net = &mut Net::new(4);
+    let (maker, top) = made(net);
+    let set = SetAttributes { mode: Some(0o700), ..SetAttributes::default() };
+    net.plain(maker, Operation::Setattr { ino: top, set, open: false }).unwrap();
+    assert_eq!(look(net, maker, top, "second"), (ABSENT, false));
+    assert_eq!(look(net, maker, top, "third"), (ABSENT, true));
+}
