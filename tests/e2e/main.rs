@@ -74,5 +74,6 @@ mod tools;
 mod transcript;
 mod unlinked;
 mod upgrade;
+mod watch;
 mod workload;
 mod years;

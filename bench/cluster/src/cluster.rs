@@ -5,6 +5,7 @@ mod recovery;
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::thread;
@@ -47,6 +48,8 @@ pub struct UpOptions {
     /// The folder with the `bftfs-node` of all replicas, if not that of this build. A new cluster
     /// is then made by the `bftfs-certs` there, if it has one.
     pub programs: Option<PathBuf>,
+    /// Whether each replica serves its status page, on a free port of loopback.
+    pub pages: bool,
 }
 
 /// How a replica is Byzantine on purpose. Needs the program `bftfs-node-byzantine`.
@@ -72,6 +75,7 @@ impl UpOptions {
             pin: None,
             byzantine: BTreeMap::new(),
             programs: None,
+            pages: false,
         }
     }
 }
@@ -87,6 +91,9 @@ struct Settings {
     /// The hosts of a testbed, if it runs on one: those of the replicas, then that of the mounts.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     hosts: Vec<HostReport>,
+    /// The TCP port of each replica's status page. It stays when the replica is restarted.
+    #[serde(default)]
+    pages: Vec<u16>,
 }
 
 /// The part of the cluster file that is used here. The programs that it is for check it.
@@ -156,7 +163,9 @@ impl DevCluster {
         if let Some(id) = options.byzantine.keys().find(|id| **id >= options.replicas) {
             bail!("there is no replica {id} to lie: the cluster has 0 to {}", options.replicas - 1);
         }
+        let pages = if options.pages { options.replicas } else { 0 };
         let settings = Settings {
+            pages: (0..pages).map(|_| free_ports(1)).collect::<Result<_>>()?,
             log: options.log.clone(),
             pin: options.pin.clone(),
             client: options.clients.first().cloned().context("a cluster needs a client")?,
@@ -232,6 +241,13 @@ impl DevCluster {
     #[must_use]
     pub fn replica_dir(&self, id: u32) -> PathBuf {
         self.dir.join(format!("replica-{id}"))
+    }
+
+    /// Where replica `id` serves its status page, unless its own options decide that.
+    #[must_use]
+    pub fn page(&self, id: u32) -> Option<SocketAddr> {
+        let port = *self.settings.pages.get(id as usize)?;
+        (!self.options(id).contains("--http")).then_some((Ipv4Addr::LOCALHOST, port).into())
     }
 
     /// The processes of the replicas that are running.
@@ -333,6 +349,7 @@ impl DevCluster {
         node.arg("--data").arg(self.data_dir(id));
         if verb == "run" {
             node.args(self.options(id).lines());
+            node.args(self.page(id).map(|address| format!("--http={address}")));
         }
         node.envs(self.settings.log.iter().map(|log| ("RUST_LOG", log)));
         Ok(node)

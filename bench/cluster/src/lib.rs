@@ -27,6 +27,7 @@ mod replacement;
 mod status;
 pub mod testbed;
 mod versions;
+pub mod watch;
 
 pub use bftfs_config::Durability;
 pub use binaries::{command, find};

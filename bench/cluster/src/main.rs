@@ -1,12 +1,14 @@
 //! A development cluster on this machine, from the command line.
 
 use std::env;
+use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::Result;
+use bftfs_adversary::Role;
 use bftfs_dev::{DevCluster, Durability, Lie, MountMode, MountRequest, ReplicaReport, UpOptions};
-use bftfs_dev::{cpu_time, interrupt, say};
+use bftfs_dev::{cpu_time, interrupt, say, watch};
 use clap::{Args, Parser, Subcommand};
 use comfy_table::{Table, presets};
 use serde_json::{Value, json};
@@ -33,6 +35,16 @@ enum Command {
         /// As JSON
         #[arg(long)]
         json: bool,
+    },
+    /// Show the messages of the agreement as they arrive, until Ctrl-C or the end of a command
+    #[command(after_help = watch::LEGEND)]
+    Watch {
+        /// At the end, draw them into this file as a sequence diagram
+        #[arg(long, value_name = "FILE")]
+        svg: Option<PathBuf>,
+        /// A command to run meanwhile
+        #[arg(last = true)]
+        command: Vec<OsString>,
     },
     /// Kill a replica with SIGKILL
     Kill {
@@ -79,7 +91,7 @@ struct Up {
     /// The UDP port of the first replica; the others follow [default: any that are free]
     #[arg(long, default_value_t = 0, hide_default_value = true)]
     port: u16,
-    /// What to log, as RUST_LOG says it
+    /// What to log, as RUST_LOG says it. For the messages of the agreement, see `watch`
     #[arg(long)]
     log: Option<String>,
     /// The CPUs to run on, as taskset(1) lists them
@@ -108,6 +120,7 @@ struct Mount {
 fn liar(text: &str) -> Result<(u32, Lie), String> {
     let (id, role) = text.split_once('=').ok_or("it is not ID=ROLE, as in 2=equivocate")?;
     let id = id.parse().map_err(|_| format!("{id:?} is not the number of a replica"))?;
+    role.parse::<Role>().map_err(|error| error.to_string())?;
     Ok((id, Lie { role: role.to_owned(), on_signal: false }))
 }
 
@@ -137,6 +150,9 @@ fn run() -> Result<()> {
             }
             Ok(())
         }
+        Command::Watch { svg, command } => {
+            watch::run(&DevCluster::open(&dir)?, &command, svg.as_deref())
+        }
         Command::Kill { id } => DevCluster::open(&dir)?.kill(id),
         Command::Restart { id } => DevCluster::open(&dir)?.restart(id),
         Command::Recover { id } => {
@@ -162,11 +178,24 @@ fn bring_up(dir: PathBuf, up: Up) -> Result<()> {
     interrupt::stop_clusters_on_signals()?;
     let Up { replicas, durability, clients, port, log, pin, liars } = up;
     let byzantine = liars.into_iter().collect();
-    let programs = None;
-    let options =
-        UpOptions { dir, replicas, durability, clients, port, log, pin, byzantine, programs };
+    let (programs, pages) = (None, true);
+    let options = UpOptions {
+        dir,
+        replicas,
+        durability,
+        clients,
+        port,
+        log,
+        pin,
+        byzantine,
+        programs,
+        pages,
+    };
     let cluster = DevCluster::up(&options)?;
     say(format_args!("{} replicas are up in {}", cluster.replicas(), cluster.dir().display()));
+    for (id, address) in (0..replicas).filter_map(|id| Some((id, cluster.page(id)?))) {
+        say(format_args!("status page of replica {id}: http://{address}/"));
+    }
     cluster.leave_running();
     Ok(())
 }

@@ -1,6 +1,6 @@
-//! UDP ports on loopback for clusters that run side by side.
+//! Ports on loopback for clusters that run side by side.
 
-use std::net::{Ipv4Addr, UdpSocket};
+use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::ops::Range;
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
@@ -17,9 +17,9 @@ const BLOCKS: u16 = 187;
 /// What this process has reserved, and the ports of the last block that it has not given out.
 static RESERVED: Mutex<(Vec<UnixDatagram>, Range<u16>)> = Mutex::new((Vec::new(), 0..0));
 
-/// The first of `count` consecutive UDP ports that are free on loopback. While this process lives,
-/// no other call in any process returns one of them: a replica that was stopped finds its port
-/// free when it starts again.
+/// The first of `count` consecutive ports that are free on loopback, for UDP and TCP. While this
+/// process lives, no other call in any process returns one of them: a replica that was stopped
+/// finds its port free when it starts again.
 ///
 /// # Errors
 /// If there are not so many.
@@ -29,16 +29,21 @@ pub fn free_ports(count: u32) -> Result<u16> {
     let (blocks, unused) = &mut *RESERVED.lock();
     loop {
         if unused.len() < count.into() {
-            let (block, ports) = reserve().context("no UDP ports are free on loopback")?;
+            let (block, ports) = reserve().context("no ports are free on loopback")?;
             blocks.push(block);
             *unused = ports;
         }
         let first = unused.start;
         unused.start += count;
-        if (first..first + count).all(|port| UdpSocket::bind((Ipv4Addr::LOCALHOST, port)).is_ok()) {
+        if (first..first + count).all(is_free) {
             return Ok(first);
         }
     }
+}
+
+fn is_free(port: u16) -> bool {
+    let address = (Ipv4Addr::LOCALHOST, port);
+    UdpSocket::bind(address).is_ok() && TcpListener::bind(address).is_ok()
 }
 
 /// Reserves a block by a name in the abstract namespace, which ends with the process.
@@ -63,6 +68,9 @@ mod tests {
         let _taken = UdpSocket::bind((Ipv4Addr::LOCALHOST, given + 5));
         let next = free_ports(4).expect("there are others");
         assert!(!(given..=given + 5).contains(&next), "{next} after {given}");
+        let _page = TcpListener::bind((Ipv4Addr::LOCALHOST, next + 5));
+        let last = free_ports(4).expect("there are more");
+        assert!(!(next..=next + 5).contains(&last), "{last} after {next}");
     }
 
     #[test]

@@ -24,7 +24,7 @@ use bftfs_store::writer::StoreWriter;
 use bftfs_store::{StoreBlocks, system};
 use rustix::process::{Resource, getrlimit};
 use tokio::signal::unix::{Signal, SignalKind, signal};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::MissedTickBehavior;
 use tracing::{error, info, warn};
 
@@ -44,6 +44,7 @@ use crate::ops::{
 };
 use crate::site::site;
 use crate::startup::Node;
+use crate::tracer::Tracer;
 use crate::writer::{BlockServer, Done, JournalWriter};
 
 /// Maximum number of inputs to handle before records are written and messages sent.
@@ -157,6 +158,8 @@ struct Driver {
     inquiries: Inquiries,
     introductions: Introductions,
     watch: Watch,
+    /// Only while an operator watches the agreement.
+    tracer: Option<Tracer>,
     /// The level of this program.
     level: u32,
 }
@@ -204,6 +207,7 @@ impl Driver {
             inquiries: Inquiries::default(),
             introductions: node.introductions,
             watch: Watch::default(),
+            tracer: None,
             level: levels().0,
         };
         driver.replica.policy = Some(policy);
@@ -351,7 +355,15 @@ impl Driver {
     }
 
     fn step(&mut self, input: Input) {
+        if let (Some(tracer), Input::Message(from, message)) = (&mut self.tracer, &input) {
+            tracer.received(*from, message);
+        }
         self.replica.handle(self.clock.now(), input);
+        if let Some(tracer) = &mut self.tracer
+            && let Some((_, certificate)) = self.replica.stable_certificate()
+        {
+            tracer.stable(certificate);
+        }
         self.log_view();
         self.update_clients();
     }
@@ -404,7 +416,12 @@ impl Driver {
         for release in self.replica.release() {
             match release {
                 Release::Send(To::One(to), _) if to == self.replica.own_client() => {}
-                Release::Send(to, message) => self.links.send(to, &message),
+                Release::Send(to, message) => {
+                    if let Some(tracer) = &mut self.tracer {
+                        tracer.sent(to, &message);
+                    }
+                    self.links.send(to, &message);
+                }
                 Release::Truncate(seq) => self.journal.truncate(seq),
                 Release::Serve(to, digest) => self.block_server.serve(to, digest),
                 Release::Close(client, tag) => self.links.expel(client, tag),
@@ -453,6 +470,7 @@ impl Driver {
         self.watch.review_own(now, self.me.0, waits.then_some(outbox.durable_to().0));
         let faults = || Faults::among(self.replica.rejects(), &self.links.counters().bad_frames);
         self.witness.note(|| faults().named());
+        self.tracer.take_if(|tracer| tracer.is_unwatched());
     }
 
     /// About how many files are open, and their limit. Counting them would take too long.
@@ -496,13 +514,24 @@ impl Driver {
         Some(Certified { cluster: self.cluster_id, root, certificate, chain })
     }
 
-    /// Reports to an operator, then carries out the command.
     fn on_order(&mut self, order: Order) {
+        match order {
+            Order::Perform(command, reply) => self.perform(command, reply),
+            Order::Trace(after, reply) => {
+                let begin = || Tracer::new(self.me, self.cluster_id, self.replica.stable());
+                // The operator may have left.
+                let _ = reply.send(self.tracer.get_or_insert_with(begin).fetch(after));
+            }
+        }
+    }
+
+    /// Reports to an operator, then carries out the command.
+    fn perform(&mut self, command: OperatorCommand, reply: oneshot::Sender<StatusReport>) {
         let mut report = self.report();
-        if let OperatorCommand::Certificate { seq } = order.command {
+        if let OperatorCommand::Certificate { seq } = command {
             report.certified = self.certify(Seq(seq));
         }
-        if let OperatorCommand::Purge { .. } = order.command {
+        if let OperatorCommand::Purge { .. } = command {
             let (files, is_erasing) = removed_files(self.replica.tree());
             let removed_files = files.iter().map(|ino| ino.0).collect();
             let (store, stored_seq) = self.blocks.purge_report();
@@ -520,10 +549,11 @@ impl Driver {
             });
         }
         // The operator may have left.
-        let _ = order.report.send(report);
-        match order.command {
+        let _ = reply.send(report);
+        match command {
             OperatorCommand::Status
             | OperatorCommand::Certificate { .. }
+            | OperatorCommand::Trace { .. }
             | OperatorCommand::Purge { begins: false } => {}
             OperatorCommand::Purge { begins: true } => {
                 info!("an operator has dead bytes purged");

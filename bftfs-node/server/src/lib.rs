@@ -27,6 +27,7 @@ pub mod reservations;
 pub mod site;
 pub mod startup;
 pub mod storage;
+mod tracer;
 mod writer;
 
 pub use entry::{RunOptions, run};

@@ -18,6 +18,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use bftfs_ops::metrics::Metrics;
+use bftfs_ops::trace::Trace;
 use bftfs_ops::{CommandError, Desk, DeskError, Operated, OperatorCommand};
 use bftfs_proto::types::ReplicaId;
 use tokio::sync::{mpsc, oneshot};
@@ -45,11 +46,13 @@ pub(crate) struct Reception {
     pub(crate) organisations: BTreeMap<ReplicaId, String>,
 }
 
-/// A command on its way to the driver, and where to send the report from before.
+/// A command on its way to the driver, and where to send the reply.
 #[derive(Debug)]
-pub(crate) struct Order {
-    pub(crate) command: OperatorCommand,
-    pub(crate) report: oneshot::Sender<StatusReport>,
+pub(crate) enum Order {
+    /// The reply is the report from before the command.
+    Perform(OperatorCommand, oneshot::Sender<StatusReport>),
+    /// Asks for the events after this time.
+    Trace(u64, oneshot::Sender<Trace>),
 }
 
 /// The operator's end of the channel to the driver.
@@ -70,15 +73,27 @@ impl Reception {
     }
 }
 
+impl Commands {
+    async fn ask<R>(
+        &self,
+        order: impl FnOnce(oneshot::Sender<R>) -> Order,
+    ) -> Result<R, CommandError> {
+        let (reply, answer) = oneshot::channel();
+        self.0.send(order(reply)).await.map_err(|_| CommandError::Stopping)?;
+        answer.await.map_err(|_| CommandError::Stopping)
+    }
+}
+
 impl Operated for Commands {
     type Report = StatusReport;
     const PAGE: Option<&'static str> = Some(include_str!("ops/page.html"));
 
     async fn perform(&self, command: OperatorCommand) -> Result<StatusReport, CommandError> {
-        let (report, answer) = oneshot::channel();
-        let sent = self.0.send(Order { command, report }).await;
-        sent.map_err(|_| CommandError::Stopping)?;
-        answer.await.map_err(|_| CommandError::Stopping)
+        self.ask(|reply| Order::Perform(command, reply)).await
+    }
+
+    async fn trace(&self, after: u64) -> Result<Trace, CommandError> {
+        self.ask(|reply| Order::Trace(after, reply)).await
     }
 
     fn measure(report: &StatusReport, metrics: &mut Metrics) {

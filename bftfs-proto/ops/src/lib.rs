@@ -12,6 +12,7 @@ pub mod metrics;
 mod queue;
 mod service;
 mod socket;
+pub mod trace;
 mod web;
 
 use std::fmt::Display;
@@ -32,6 +33,7 @@ pub use service::{notify_ready, notify_stopping, while_starting};
 pub use socket::{AskError, ask};
 
 use metrics::Metrics;
+use trace::Trace;
 
 /// Maximum number of connections that are served at once, on the socket and over HTTP each.
 const CONNECTIONS_MAX: usize = 16;
@@ -64,6 +66,11 @@ pub enum OperatorCommand {
         /// Begin another one, of what the stored checkpoint does not need.
         begins: bool,
     },
+    /// Record the agreement for the next seconds. The reply is a [`Trace`], not the report.
+    Trace {
+        /// The time of the last event that the operator has.
+        after: u64,
+    },
 }
 
 /// Why a command was not carried out.
@@ -89,6 +96,11 @@ pub trait Operated: Send + Sync + 'static {
         &self,
         command: OperatorCommand,
     ) -> impl Future<Output = Result<Self::Report, CommandError>> + Send;
+
+    /// Carries out [`OperatorCommand::Trace`].
+    fn trace(&self, _after: u64) -> impl Future<Output = Result<Trace, CommandError>> + Send {
+        std::future::ready(Err(CommandError::Unsupported))
+    }
 
     /// Adds what a report says to the metrics.
     fn measure(report: &Self::Report, metrics: &mut Metrics);

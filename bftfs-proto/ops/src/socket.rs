@@ -114,6 +114,7 @@ async fn answer<P: Operated>(mut stream: UnixStream, process: Arc<P>) {
         // It came late. Its reply, the report from before it, is sent.
         Ok(command) if is_silent => drop(process.perform(command).await),
         Err(_) if is_silent => {}
+        Ok(OperatorCommand::Trace { after }) => reply(to_json(process.trace(after).await)).await,
         Ok(command) => reply(to_json(process.perform(command).await)).await,
         Err(error) => reply(Refusal::to_json(format!("{EXAMPLE}: {error}"))).await,
     }
