@@ -80,6 +80,13 @@ release() {
     compile --release --workspace "$@"
 }
 
+# reduced ARGUMENT...: builds these targets as scripts/quickstart does. With other packages, their
+# dependencies would be compiled again.
+reduced() {
+    BFTFS_PROFILE=quickstart compile --profile quickstart --no-default-features \
+        "${first_programs[@]/#/--package=}" "$@"
+}
+
 # Whether BFTFS_BIN_DIR has these programs.
 provided() {
     local program
@@ -111,18 +118,54 @@ build_first_programs() {
         build_programs "$@"
     else
         bin=$target/quickstart
-        BFTFS_PROFILE=quickstart compile --profile quickstart --no-default-features \
-            "${programs[@]/#/--package=}" "${programs[@]/#/--bin=}" "$@"
+        reduced "${programs[@]/#/--bin=}" "$@"
     fi
 }
 
 # build_byzantine [OPTION OF CARGO...]: builds the program of faulty replicas, which is not part
-# of a release.
+# of a release. It is a reduced one if the programs in `bin` are.
 # shellcheck disable=SC2120
 build_byzantine() {
+    local build=release
     need_rust
+    [[ ${bin:-} != "$target/quickstart" ]] || build=reduced
     provided bftfs-node-byzantine ||
-        release --features bftfs-node/byzantine --bin bftfs-node-byzantine "$@"
+        "$build" --features bftfs-node/byzantine --bin bftfs-node-byzantine "$@"
+}
+
+# wants_help ARGUMENT...: whether these ask for help. What follows -- is for another program.
+wants_help() {
+    local word
+    for word; do
+        [[ $word != -- ]] || break
+        [[ $word != -h && $word != --help ]] || return 0
+    done
+    [[ ${1:-} == help ]]
+}
+
+# Prints the comment with which the script begins.
+describe() {
+    sed -n '1d; /^# /!q; s/; see scripts\/[a-z]* --help//; s/^# //p' "$0"
+}
+
+# answer_help PROGRAM ARGUMENT...: if the arguments ask for help, prints it and ends the script. It
+# builds nothing: the help is that of BFTFS_BIN_DIR, or else of the newest build that has it.
+answer_help() {
+    local program=$1 file target
+    shift
+    wants_help "$@" || return 0
+    target=$(cargo_directory target 2>/dev/null) || target=$root/target
+    while IFS= read -r file; do
+        "$file" "$@" 2>/dev/null && exit
+    done < <(
+        provided "$program" && echo "$BFTFS_BIN_DIR/$program"
+        ls -t "$target"/{release,quickstart,optimised/debug,debug}/"$program" 2>/dev/null
+    )
+    describe
+    echo
+    echo "The options are listed by $program, and no build of it here knows this command. Build it"
+    echo "with \`cargo build --bin $program\`, which optimises little, and ask again."
+    exit
 }
 
 # Puts garage into PATH if it can be had. A program that needs it says what to install otherwise.

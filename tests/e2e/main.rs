@@ -62,6 +62,7 @@ mod restores;
 mod retention;
 mod returned;
 mod scans;
+mod scripts;
 mod seal;
 mod sharing;
 mod small_disk;
