@@ -128,6 +128,8 @@ impl Tracer {
                 let one = |&(Seq(seq), digest)| Traced::Decided { seq, digest: short(digest) };
                 return decided.batches.iter().map(one).collect();
             }
+            // That is how a new replica greets the others.
+            Message::Checkpoint(Checkpoint { seq: Seq(0), .. }) => return Vec::new(),
             Message::Checkpoint(it) => Traced::Checkpoint { seq: it.seq.0, state: short(it.state) },
             Message::Status(status)
                 if status.suspects
