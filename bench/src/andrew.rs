@@ -12,6 +12,7 @@ use crate::caches::Caches;
 use crate::columns::{self, Chosen, USUAL};
 use crate::links::Links;
 use crate::machine;
+use crate::peers::NFS_STD;
 use crate::report::{check_writable, write};
 
 pub(crate) mod chart;
@@ -38,6 +39,7 @@ pub(crate) use tree::{Tree, choose as choose_tree};
 /// Options of `bftfs-bench andrew`.
 #[derive(Debug, Args)]
 #[command(mut_arg("columns", default_columns))]
+#[command(mut_arg("peers", |peers| peers.default_value_if("nfs", "true", NFS_STD)))]
 #[command(mut_arg("json", |json| json.help(
     "Write the report as JSON. Without --columns, --delay and --rate, this also measures strict, \
      ro-lookup and nr"
@@ -47,6 +49,9 @@ pub(crate) struct Options {
     chosen: Chosen,
     #[command(flatten)]
     links: Links,
+    /// Only make the paper's comparison with NFS. Needs root, and installs an NFS server
+    #[arg(long, conflicts_with_all = ["columns", "peers", "targets"])]
+    nfs: bool,
     /// Source tree whose C files make one program [default: the built-in Lua 5.4]
     #[arg(long, value_name = "DIR")]
     tree: Option<PathBuf>,
@@ -70,6 +75,7 @@ fn default_columns(columns: Arg) -> Arg {
     let compared = [PAPER, DEFAULT_MOUNT, PAPER_CLIENT].concat();
     columns
         .default_values(compared.clone())
+        .default_values_if("nfs", "true", [PAPER_CLIENT[0], PAPER_CLIENT[1]])
         .default_values_if("delay", IsPresent, compared.clone())
         .default_values_if("rate", IsPresent, compared)
         .default_values_if("json", IsPresent, [PAPER, DEFAULT_MOUNT, USUAL, PAPER_CLIENT].concat())

@@ -70,7 +70,9 @@ fn beside_a_page_andrew_prints_a_screen_and_a_half_and_leads_with_the_count() {
     let page = fs::read_to_string(page).expect("a page");
     assert!(page.contains("of them ordered") && page.contains(lines[1]), "{page}");
     let (opening, _) = page.split_once("<h2>").expect("a section");
-    assert!(opening.contains("64.5 s (+26 %)") && opening.contains("Even in strict"), "{opening}");
+    assert!(opening.contains("64.5 s (+26 %)") && page.contains("Even in strict"), "{opening}");
+    let in_blue = page.split("<svg").filter(|svg| svg.contains("fill=\"#0072B2\""));
+    assert_eq!(in_blue.count(), 2 + 6, "only strict is blue: in the opening, and in six panels");
     let busy = report["contention"]["busy"].as_bool().expect("it was measured");
     for shown in [&text, &page] {
         assert_eq!(shown.matches("machine was busy").count(), if busy { 7 } else { 0 }, "{shown}");

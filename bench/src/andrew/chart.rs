@@ -31,15 +31,32 @@ const GROUPS: [(&str, [&str; 3]); 3] = [
     ("bftfs, caching and writing back as NFS does (-o async_write)", WRITING_BACK),
     ("bftfs, without caches", PAPER),
 ];
-const COLOURS: [&str; 3] = ["#0072b2", "#56b4e9", "#999999"];
 
-/// In pixels: the chart's width, the start of the bars, the longest bar, and the height of a line.
-const WIDTH: usize = 720;
-const LEFT: f64 = 110.0;
-const LONGEST: f64 = 460.0;
+/// The height of a line, in pixels.
 const LINE: usize = 24;
-/// The height of a group: its title, three bars and a gap.
-const GROUP: usize = 4 * LINE + LINE / 2;
+
+/// In pixels: the width of a chart, the start of its bars, and the longest bar.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Shape {
+    width: usize,
+    left: f64,
+    longest: f64,
+}
+
+pub(crate) const WIDE: Shape = Shape { width: 720, left: 110.0, longest: 460.0 };
+/// For a phone.
+pub(crate) const NARROW: Shape = Shape { width: 380, left: 92.0, longest: 160.0 };
+
+/// The colour of a column in all charts: that of its mode, or that of other file systems.
+pub(crate) fn colour(column: &str) -> [u8; 3] {
+    match column.split(['-', '+']).next() {
+        Some("strict") => [0x00, 0x72, 0xb2],
+        Some("ro") => [0x56, 0xb4, 0xe9],
+        Some("nr") => [0x99, 0x99, 0x99],
+        Some("relatime") => [0x00, 0x9e, 0x73],
+        _ => [0xe6, 0x9f, 0x00],
+    }
+}
 
 /// Options of `bftfs-bench chart`.
 #[derive(Debug, Args)]
@@ -55,7 +72,7 @@ pub(crate) struct Options {
 pub(crate) fn run(options: &Options) -> Result<()> {
     let read = || -> Result<Html> {
         let report = serde_json::from_slice(&fs::read(&options.report)?)?;
-        draw(&report).with_context(|| {
+        draw(&report, WIDE).with_context(|| {
             format!("it is no report of `andrew --columns {}`", PAPER_CLIENT.join(","))
         })
     };
@@ -66,7 +83,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
 
 /// Draws the totals as SVG, each relative to the BFS-nr of its group. Returns `None` if the report
 /// has none of the groups.
-pub(crate) fn draw(report: &Value) -> Option<Html> {
+pub(crate) fn draw(report: &Value, shape: Shape) -> Option<Html> {
     let total = |name: &str| {
         let column = &report["columns"][name];
         // A directory of the user may have any name.
@@ -82,41 +99,78 @@ pub(crate) fn draw(report: &Value) -> Option<Html> {
     groups.push(("The paper (Castro and Liskov, 1999), with a machine for each process", paper));
     let most = groups.iter().map(|(_, [a, b, alone])| a.max(*b) / alone).fold(1.0, f64::max);
     let [runs, cpus, copies] = ["runs", "cpus", "copies"].map(|it| &report["settings"][it]);
-    let end = 2 * LINE + groups.len() * GROUP;
+    let busy = if report["contention"]["busy"] == true { ", on a busy machine" } else { "" };
+    let title = format!("Total time, relative to one server (BFS-nr){busy}");
+    let method = format!(
+        "bftfs: medians, with all processes on one machine (CPUs: {cpus}; runs: {runs}; copies of \
+         the tree: {copies})."
+    );
+    let mut pen = Pen { shape, y: 0 };
+    let body = html! {
+        g font-size="16" font-weight="bold" { (pen.lines(&title, 10)) }
+        @for (title, seconds) in groups {
+            g font-weight="bold" { (pen.gap().lines(title, 9)) }
+            (pen.bars(seconds, shape.longest / most))
+        }
+        g font-size="12" fill="#444" { (pen.gap().lines(&method, 7)) }
+    };
+    let (width, height) = (shape.width, pen.y + LINE * 2 / 3);
     Some(html! {
-        svg xmlns="http://www.w3.org/2000/svg" width=(WIDTH) height=(end + LINE)
-            viewBox={ "0 0 " (WIDTH) " " (end + LINE) } font-family="sans-serif" font-size="14" {
+        svg xmlns="http://www.w3.org/2000/svg" width=(width) height=(height)
+            viewBox={ "0 0 " (width) " " (height) } font-family="sans-serif" font-size="14" {
             rect width="100%" height="100%" fill="white" {}
-            text x="12" y=(LINE) font-size="16" font-weight="bold" {
-                "Total time, relative to one server (BFS-nr)"
-                @if report["contention"]["busy"] == true { ", on a busy machine" }
-            }
-            @for (at, (title, seconds)) in groups.iter().enumerate() {
-                g transform={ "translate(0 " (2 * LINE + at * GROUP) ")" } {
-                    text x="12" y=(LINE / 2) font-weight="bold" { (title) }
-                    (bars(*seconds, LONGEST / most))
-                }
-            }
-            text x="12" y=(end + LINE / 3) font-size="12" fill="#444" {
-                "bftfs: medians, with all processes on one machine (CPUs: " (cpus) "; runs: " (runs)
-                "; copies of the tree: " (copies) ")."
-            }
+            (body)
         }
     })
 }
 
-/// Draws the three bars of a group. That of BFS-nr is `unit` pixels long.
-fn bars(seconds: [f64; 3], unit: f64) -> Html {
-    let [.., alone] = seconds;
-    html! {
-        @for (at, seconds) in seconds.into_iter().enumerate() {
-            @let (y, length) = (LINE / 2 + (at + 1) * LINE, (seconds / alone * unit).round());
-            text x=(LEFT - 8.0) y=(y) text-anchor="end" { (LABELS[at]) }
-            rect x=(LEFT) y=(y - 15) width=(length) height=(LINE - 4) fill=(COLOURS[at]) {}
-            text x=(LEFT + length + 8.0) y=(y) {
-                (format!("{seconds:.1} s"))
-                @if let Some(percent) = overhead(seconds, alone).filter(|_| at < 2) {
-                    " (" (signed(percent)) ")"
+/// Draws a chart line by line.
+struct Pen {
+    shape: Shape,
+    /// The baseline of the last line.
+    y: usize,
+}
+
+impl Pen {
+    fn next_line(&mut self) -> usize {
+        self.y += LINE;
+        self.y
+    }
+
+    fn gap(&mut self) -> &mut Self {
+        self.y += LINE / 2;
+        self
+    }
+
+    /// Draws a text whose letters are about `letter` pixels wide, in as many lines as it needs.
+    fn lines(&mut self, text: &str, letter: usize) -> Html {
+        let mut lines: Vec<String> = Vec::new();
+        for word in text.split_inclusive(' ') {
+            match lines.last_mut() {
+                Some(line) if (line.len() + word.len()) * letter <= self.shape.width => {
+                    line.push_str(word);
+                }
+                _ => lines.push(word.to_owned()),
+            }
+        }
+        html! { @for line in lines { text x="12" y=(self.next_line()) { (line) } } }
+    }
+
+    /// Draws the three bars of a group. That of BFS-nr is `unit` pixels long.
+    fn bars(&mut self, seconds: [f64; 3], unit: f64) -> Html {
+        let ([.., alone], left) = (seconds, self.shape.left);
+        html! {
+            @for (at, seconds) in seconds.into_iter().enumerate() {
+                @let (y, length) = (self.next_line(), (seconds / alone * unit).round());
+                @let [r, g, b] = colour(PAPER[at]);
+                text x=(left - 8.0) y=(y) text-anchor="end" { (LABELS[at]) }
+                rect x=(left) y=(y - 15) width=(length) height=(LINE - 4)
+                    fill=(format!("#{r:02X}{g:02X}{b:02X}")) {}
+                text x=(left + length + 8.0) y=(y) {
+                    (format!("{seconds:.1} s"))
+                    @if let Some(percent) = overhead(seconds, alone).filter(|_| at < 2) {
+                        " (" (signed(percent)) ")"
+                    }
                 }
             }
         }
@@ -143,7 +197,7 @@ mod tests {
     #[test]
     fn each_group_is_relative_to_its_own_server_and_the_paper_comes_last() {
         let report = report(&[(PAPER_CLIENT, [16.0, 12.0, 8.0]), (WRITING_BACK, [5.0, 4.4, 4.0])]);
-        let svg = draw(&report).expect("a chart").into_string();
+        let svg = draw(&report, WIDE).expect("a chart").into_string();
         let bars = svg.split("<rect x").skip(1).filter_map(|bar| {
             let length = bar.split("width=\"").nth(1)?.split('"').next()?;
             Some(format!("{length}: {}", bar.split("</text>").next()?.rsplit('>').next()?))
@@ -162,11 +216,11 @@ mod tests {
         for busy in [false, true] {
             report["contention"] = json!({ "busy": busy });
             assert_eq!(
-                draw(&report).expect("a chart").into_string().contains("busy machine"),
+                draw(&report, WIDE).expect("a chart").into_string().contains("busy machine"),
                 busy
             );
         }
         report["columns"][PAPER_CLIENT[1]]["cache"] = json!(Setting::UNKNOWN.cache);
-        assert!(draw(&report).is_none());
+        assert!(draw(&report, WIDE).is_none());
     }
 }

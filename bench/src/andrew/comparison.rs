@@ -25,6 +25,9 @@ pub(crate) const PAPER_SECONDS: [[f64; 6]; 3] = [
     [0.47, 7.91, 6.45, 7.87, 38.38, 61.07],
     [0.35, 5.08, 6.11, 7.41, 32.12, 51.07],
 ];
+/// The overheads of its strict and r/o lookup over NFS-std, as table 3 prints them.
+pub(crate) const PAPER_OVER_NFS: [[f64; 6]; 2] =
+    [[-69.0, -2.0, 35.0, 32.0, -2.0, 3.0], [-73.0, -16.0, 20.0, 19.0, -2.0, -2.0]];
 /// The column of the default mount of one server.
 pub(crate) const ONE_SERVER: &str = "nr-relatime";
 /// The default mount, the same of one server, and a local directory.

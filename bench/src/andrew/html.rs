@@ -5,31 +5,35 @@ use maud::{DOCTYPE, Html, html};
 use plotters::prelude::*;
 use serde_json::Value;
 
-use super::chart::{READ_ONLY_IN_STRICT, draw};
+use super::chart::{NARROW, READ_ONLY_IN_STRICT, WIDE, colour, draw};
 use super::report::{Report, rows};
 use super::table::{self, Detail};
 use crate::table::Table;
 
-/// Width of the chart in CSS pixels; height of a panel, and of each bar in it.
-const CHART_WIDTH: u32 = 1200;
+/// In CSS pixels: the width of a panel without its labels, and that of a letter in them.
+const PANEL_WIDTH: u32 = 280;
+const LETTER_WIDTH: u32 = 8;
+/// The height of a panel, and of each bar in it.
 const PANEL_HEIGHT: u32 = 90;
 const BAR_HEIGHT: u32 = 20;
-/// Panels of the chart: three rows of two hold the five phases and the total.
-const PANELS: (usize, usize) = (3, 2);
 
 const STYLE: &str = "body{font:16px/1.5 system-ui,sans-serif;margin:2rem auto;max-width:80rem;\
     padding:0 1rem}table{border-collapse:collapse;display:block;overflow-x:auto}\
     td,th{padding:.3rem .8rem;border-bottom:1px solid #ccc;text-align:right}\
     td:first-child,th:first-child{text-align:left}\
     .note{margin:.3rem 0;color:#444;white-space:pre-line}\
-    svg{max-width:100%;height:auto}dt{font-weight:bold}dd{margin:0 0 .4rem 1rem}";
+    svg{max-width:100%;height:auto}dt{font-weight:bold}dd{margin:0 0 .4rem 1rem}\
+    td span{white-space:nowrap}dd,.note{overflow-wrap:anywhere}.narrow{display:none}\
+    @media(max-width:40rem){body{margin:1rem auto;padding:0 .5rem}table{font-size:11px}\
+    td,th{padding:.3rem .15rem}.wide{display:none}.narrow{display:block}}";
 
 /// Renders the page.
 ///
 /// # Errors
 /// If the chart cannot be drawn.
 pub(crate) fn render(report: &Report) -> Result<String> {
-    let opening = draw(&serde_json::to_value(report)?);
+    let json = serde_json::to_value(report)?;
+    let opening = draw(&json, WIDE).zip(draw(&json, NARROW));
     let page = html! {
         (DOCTYPE)
         html lang="en" {
@@ -41,15 +45,16 @@ pub(crate) fn render(report: &Report) -> Result<String> {
             }
             body {
                 h1 { "Andrew benchmark" }
-                @if let Some(chart) = opening {
-                    (chart)
-                    p { (READ_ONLY_IN_STRICT) }
-                }
                 p {
                     "Median seconds to make directories, and to copy, stat, read and compile a "
                     "source tree. Lower is better. BFS-nr is the same server without replication."
                 }
+                @if let Some((wide, narrow)) = &opening {
+                    div.wide { (wide) }
+                    div.narrow { (narrow) }
+                }
                 (section(report)?)
+                @if opening.is_some() { p { (READ_ONLY_IN_STRICT) } }
             }
         }
     };
@@ -59,21 +64,18 @@ pub(crate) fn render(report: &Report) -> Result<String> {
 fn section(report: &Report) -> Result<Html> {
     let charts = charts(report)?;
     Ok(html! {
-        @if let Some(copies) = report.settings.get("copies") {
-            h2 { "Copies of the tree: " (copies) }
-        }
         @if let Some(network) = report.settings.get("network") {
             p { "Network of bftfs: " (setting(network)) }
         }
         @for sheet in table::sheets(report, Detail::Full) {
-            h3 { (sheet.title) }
+            h2 { (sheet.title) }
             @for line in &sheet.answers { p { strong { (line) } } }
             (table(&sheet.table))
             @for line in &sheet.notes { p.note { (line) } }
         }
         @for line in table::remarks(report) { p { (line) } }
         (charts)
-        h3 { "How it was measured" }
+        h2 { "How it was measured" }
         (settings(report))
     })
 }
@@ -84,10 +86,19 @@ fn table(table: &Table) -> Html {
             thead { tr { @for title in &table.header { th { (title) } } } }
             tbody {
                 @for line in &table.rows {
-                    tr { @for cell in line { td { (cell) } } }
+                    tr { @for cell in line { td { (cell_in_words(cell)) } } }
                 }
             }
         }
+    }
+}
+
+/// A narrow cell may break before a bracket, but not within it.
+fn cell_in_words(cell: &str) -> Html {
+    match cell.find('(').map(|at| cell.split_at(at)) {
+        Some((before, bracket)) => html! { (before) span { (bracket) } },
+        None if cell.ends_with('%') => html! { span { (cell) } },
+        None => html! { (cell) },
     }
 }
 
@@ -131,7 +142,7 @@ fn charts(report: &Report) -> Result<Html> {
     }
     Ok(html! {
         @for (title, chart, note) in charts {
-            h3 { "Chart: " (title) }
+            h2 { "Chart: " (title) }
             @if let Some(note) = note { p.note { (note) } }
             (Html::from_already_escaped(chart))
         }
@@ -142,19 +153,17 @@ fn charts(report: &Report) -> Result<Html> {
 /// and the names of the columns.
 fn chart(report: &Report, bars: &[(&str, &str)]) -> Result<String> {
     let mut svg = String::new();
-    let size = (CHART_WIDTH, 3 * (PANEL_HEIGHT + u32::try_from(bars.len())? * BAR_HEIGHT));
-    {
-        let root = SVGBackend::with_string(&mut svg, size).into_drawing_area();
-        let drawn = root.fill(&WHITE).map_err(|e| anyhow!("cannot draw the chart: {e}"));
-        drawn?;
-        for (row, area) in rows().zip(root.split_evenly(PANELS)) {
-            panel(report, bars, row, &area)
-                .map_err(|e| anyhow!("cannot draw the chart of {row}: {e}"))?;
-        }
-        root.present().map_err(|e| anyhow!("cannot draw the chart: {e}"))?;
+    let letters = bars.iter().map(|(label, _)| label.len()).max().unwrap_or_default();
+    let width = PANEL_WIDTH + u32::try_from(letters + 1)? * LETTER_WIDTH;
+    let size = (width, PANEL_HEIGHT + u32::try_from(bars.len())? * BAR_HEIGHT);
+    for row in rows() {
+        let mut one = String::new();
+        panel(report, bars, row, &SVGBackend::with_string(&mut one, size).into_drawing_area())
+            .map_err(|e| anyhow!("cannot draw the chart of {row}: {e}"))?;
+        // An XML declaration is not allowed inside an HTML page.
+        svg.extend(one.find("<svg").map(|start| &one[start..]));
     }
-    // An XML declaration is not allowed inside an HTML page.
-    Ok(svg.find("<svg").map_or(String::new(), |start| svg[start..].to_owned()))
+    Ok(svg)
 }
 
 type Area<'a> = DrawingArea<SVGBackend<'a>, plotters::coord::Shift>;
@@ -165,25 +174,26 @@ fn panel(
     row: &str,
     area: &Area<'_>,
 ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
-    let mut bars: Vec<(&str, f64)> = bars
+    area.fill(&WHITE)?;
+    let mut bars: Vec<(&str, f64, &str)> = bars
         .iter()
-        .filter_map(|(label, name)| Some((*label, report.columns.get(*name)?.time(row)?)))
+        .filter_map(|&(label, name)| Some((label, report.columns.get(name)?.time(row)?, name)))
         .collect();
     // The axis grows upwards, but the table's first column belongs at the top.
     bars.reverse();
     let count = i32::try_from(bars.len())?;
-    let top = bars.iter().map(|(_, seconds)| *seconds).fold(f64::MIN_POSITIVE, f64::max);
+    let top = bars.iter().map(|(_, seconds, _)| *seconds).fold(f64::MIN_POSITIVE, f64::max);
     let mut chart = ChartBuilder::on(area)
         .caption(row, ("sans-serif", 18))
         .margin(10)
-        .set_label_area_size(LabelAreaPosition::Left, 210)
+        .set_label_area_size(LabelAreaPosition::Left, area.dim_in_pixel().0 - PANEL_WIDTH)
         .set_label_area_size(LabelAreaPosition::Bottom, 30)
         .build_cartesian_2d(0.0..top * 1.15, (0..count - 1).into_segmented())?;
     chart
         .configure_mesh()
         .disable_y_mesh()
         .light_line_style(TRANSPARENT)
-        .x_labels(6)
+        .x_labels(4)
         .label_style(("sans-serif", 15))
         // Rounded, or three steps of 0.05 would be 0.15000000000000002.
         .x_label_formatter(&|seconds| format!("{} s", (seconds * 1e9).round() / 1e9))
@@ -192,16 +202,16 @@ fn panel(
             SegmentValue::CenterOf(index) => usize::try_from(*index)
                 .ok()
                 .and_then(|index| bars.get(index))
-                .map_or(String::new(), |(name, _)| (*name).to_owned()),
+                .map_or(String::new(), |(name, ..)| (*name).to_owned()),
             SegmentValue::Exact(_) | SegmentValue::Last => String::new(),
         })
         .draw()?;
-    chart.draw_series((0..count).zip(&bars).map(|(index, (_, seconds))| {
-        let color = Palette99::pick(usize::try_from(index).unwrap_or_default()).mix(0.8);
+    chart.draw_series((0..count).zip(&bars).map(|(index, (_, seconds, name))| {
+        let [r, g, b] = colour(name);
         let (from, to) = (SegmentValue::Exact(index), SegmentValue::Exact(index + 1));
-        let mut bar = Rectangle::new([(0.0, from), (*seconds, to)], color.filled());
+        let mut bar = Rectangle::new([(0.0, from), (*seconds, to)], RGBColor(r, g, b).filled());
         bar.set_margin(3, 3, 0, 0);
         bar
     }))?;
-    Ok(())
+    Ok(area.present()?)
 }

@@ -1,6 +1,6 @@
 //! The report as tables, for the terminal and for the HTML page.
 
-use super::comparison::{Comparison, signed};
+use super::comparison::{Comparison, LABELS, PAPER_CLIENT, PAPER_OVER_NFS, overhead, signed};
 use super::contention::Contention;
 use super::estimate::ROUNDS_MIN;
 use super::report::{Column, DURABLE, Report, TOTAL, rows};
@@ -82,9 +82,12 @@ pub(crate) fn sheets(report: &Report, detail: Detail) -> Vec<Sheet> {
         let title = "Against BFS-nr, the unreplicated server, of the same durability";
         sheets.push(phases(report, title, &rest, None));
     }
-    if all.contains(&NFS_STD) {
-        let beside: Vec<_> =
-            all.iter().copied().filter(|name| own(name) || *name == NFS_STD).collect();
+    let mut beside: Vec<_> = all.iter().copied().filter(|it| own(it) || *it == NFS_STD).collect();
+    if let Some(sheet) = against_nfs(report) {
+        sheets.push(sheet);
+        beside.retain(|name| !PAPER_CLIENT.contains(name));
+    }
+    if beside.contains(&NFS_STD) && beside.len() > 1 {
         let title = format!("Against NFS-std ({NFS_STD}: synchronous writes)");
         sheets.push(phases(report, &title, &beside, Some(NFS_STD)));
     }
@@ -107,11 +110,7 @@ fn compared(report: &Report, comparison: &Comparison, detail: Detail) -> Sheet {
     });
     for (name, label) in comparison.columns.iter().zip(comparison.labels) {
         let Some(paper) = comparison.paper_overhead_percent.get(name) else { continue };
-        table.header.push(format!("paper:\n{label}"));
-        for line in &mut table.rows {
-            let percent = paper.get(line[0].as_str());
-            line.push(percent.map(|percent| signed(*percent)).unwrap_or_default());
-        }
+        add_paper(&mut table, label, |row| paper.get(row).copied());
     }
     let mut notes = comparison.notes.clone();
     notes.push(format!("In --columns and JSON: {}.", comparison.columns.join(", ")));
@@ -124,6 +123,40 @@ fn compared(report: &Report, comparison: &Comparison, detail: Detail) -> Sheet {
     }
     let (title, answers) = (comparison.question.to_owned(), comparison.answers.clone());
     Sheet { title, table, answers, notes }
+}
+
+/// The paper's second comparison, if its columns were measured.
+fn against_nfs(report: &Report) -> Option<Sheet> {
+    let names = [PAPER_CLIENT[0], PAPER_CLIENT[1], NFS_STD];
+    let [Some(_), Some(_), Some(nfs)] = names.map(|name| report.columns.get(name)) else {
+        return None;
+    };
+    let mut table = times(report, &[LABELS[0], LABELS[1], "NFS-std"], &names, &|name, row| {
+        let time = report.columns.get(name)?.time(row)?;
+        let percent = nfs.time(row).and_then(|base| overhead(time, base));
+        let percent = percent.filter(|_| name != NFS_STD).map(|it| format!(" ({})", signed(it)));
+        Some(stats::digits(time) + &percent.unwrap_or_default())
+    });
+    for (label, percents) in LABELS.into_iter().zip(PAPER_OVER_NFS) {
+        add_paper(&mut table, label, |row| Some(percents[rows().position(|it| it == row)?]));
+    }
+    let mut notes = vec![
+        "In the table's brackets: the overhead over NFS-std, which writes synchronously."
+            .to_owned(),
+        "Paper: Castro and Liskov, OSDI 1999, table 3. As there, no replica waits for its disk."
+            .to_owned(),
+    ];
+    notes.extend(report.unlike(&names));
+    let title = "What does replication cost against NFS?".to_owned();
+    Some(Sheet { title, table, notes, ..Sheet::default() })
+}
+
+/// Adds a column with the paper's overhead in each row.
+fn add_paper(table: &mut Table, label: &str, percent: impl Fn(&str) -> Option<f64>) {
+    table.header.push(format!("paper:\n{label}"));
+    for line in &mut table.rows {
+        line.push(percent(&line[0]).map(signed).unwrap_or_default());
+    }
 }
 
 /// One row per phase, one column per target. Compared with `base`, or each column with its own
