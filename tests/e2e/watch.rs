@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use bftfs_dev::{Lie, MountMode, find, wait_until};
 use bftfs_ops::OperatorCommand;
-use bftfs_ops::trace::Trace;
+use bftfs_ops::trace::TraceEvents;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::lab::{Lab, with_cluster, with_options};
@@ -165,7 +165,7 @@ fn a_primary_that_equivocates_is_named_and_the_write_succeeds() {
 #[test]
 fn a_replica_records_only_while_it_is_watched_and_a_watch_says_what_has_failed() {
     with_cluster(1, |lab| {
-        let fetch = || -> Result<Trace> {
+        let fetch = || -> Result<TraceEvents> {
             let asked = OperatorCommand::Trace { after: 0 };
             Ok(serde_json::from_str(&bftfs_ops::ask(&lab.cluster.socket(0), asked)?)?)
         };

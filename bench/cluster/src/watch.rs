@@ -16,7 +16,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result, ensure};
 use bftfs_ops::OperatorCommand;
-use bftfs_ops::trace::Trace;
+use bftfs_ops::trace::TraceEvents;
 use signal_hook::consts::{SIGINT, SIGTERM};
 
 use crate::cluster::DevCluster;
@@ -51,7 +51,7 @@ const ANSWERS_MAX: usize = 64;
 
 /// What the thread that asks a replica has learnt.
 enum News {
-    Events(Trace),
+    Events(TraceEvents),
     /// The events of this replica are missing before this time.
     Gap(u32, u64),
     /// This replica has stopped answering at this time.
@@ -167,7 +167,7 @@ fn follow(id: u32, socket: &Path, mut after: u64, news: &SyncSender<News>, ends:
     }
 }
 
-fn fetch(socket: &Path, after: u64) -> Result<Trace> {
+fn fetch(socket: &Path, after: u64) -> Result<TraceEvents> {
     Ok(serde_json::from_str(&bftfs_ops::ask(socket, OperatorCommand::Trace { after })?)?)
 }
 

@@ -18,7 +18,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use bftfs_ops::metrics::Metrics;
-use bftfs_ops::trace::Trace;
+use bftfs_ops::trace::TraceEvents;
 use bftfs_ops::{CommandError, Desk, DeskError, Operated, OperatorCommand};
 use bftfs_proto::types::ReplicaId;
 use tokio::sync::{mpsc, oneshot};
@@ -52,7 +52,7 @@ pub(crate) enum Order {
     /// The reply is the report from before the command.
     Perform(OperatorCommand, oneshot::Sender<StatusReport>),
     /// Asks for the events after this time.
-    Trace(u64, oneshot::Sender<Trace>),
+    Trace(u64, oneshot::Sender<TraceEvents>),
 }
 
 /// The operator's end of the channel to the driver.
@@ -92,7 +92,7 @@ impl Operated for Commands {
         self.ask(|reply| Order::Perform(command, reply)).await
     }
 
-    async fn trace(&self, after: u64) -> Result<Trace, CommandError> {
+    async fn trace(&self, after: u64) -> Result<TraceEvents, CommandError> {
         self.ask(|reply| Order::Trace(after, reply)).await
     }
 

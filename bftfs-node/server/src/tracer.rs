@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bftfs_fs::Call;
-use bftfs_ops::trace::{Answered, Party, Trace, TraceEvent, Traced, TracedBatch, TracedCall};
+use bftfs_ops::trace::{Answered, Party, TraceEvent, TraceEvents, Traced, TracedBatch, TracedCall};
 use bftfs_proto::Digest;
 use bftfs_proto::engine::To;
 use bftfs_proto::message::{
@@ -45,11 +45,11 @@ impl Tracer {
     }
 
     /// The events after this time.
-    pub(crate) fn fetch(&mut self, after: u64) -> Trace {
+    pub(crate) fn fetch(&mut self, after: u64) -> TraceEvents {
         self.asked = Instant::now();
         let first = self.events.partition_point(|event| event.at <= after);
         let events = self.events.range(first..).cloned().collect();
-        Trace { complete_after: self.complete_after, events }
+        TraceEvents { complete_after: self.complete_after, events }
     }
 
     /// Whether the watchers have left.

@@ -33,7 +33,7 @@ pub use service::{notify_ready, notify_stopping, while_starting};
 pub use socket::{AskError, ask};
 
 use metrics::Metrics;
-use trace::Trace;
+use trace::TraceEvents;
 
 /// Maximum number of connections that are served at once, on the socket and over HTTP each.
 const CONNECTIONS_MAX: usize = 16;
@@ -66,7 +66,7 @@ pub enum OperatorCommand {
         /// Begin another one, of what the stored checkpoint does not need.
         begins: bool,
     },
-    /// Record the agreement for the next seconds. The reply is a [`Trace`], not the report.
+    /// Record the agreement for the next seconds. The reply is [`TraceEvents`], not the report.
     Trace {
         /// The time of the last event that the operator has.
         after: u64,
@@ -98,7 +98,7 @@ pub trait Operated: Send + Sync + 'static {
     ) -> impl Future<Output = Result<Self::Report, CommandError>> + Send;
 
     /// Carries out [`OperatorCommand::Trace`].
-    fn trace(&self, _after: u64) -> impl Future<Output = Result<Trace, CommandError>> + Send {
+    fn trace(&self, _after: u64) -> impl Future<Output = Result<TraceEvents, CommandError>> + Send {
         std::future::ready(Err(CommandError::Unsupported))
     }
 

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 /// The reply to [`Trace`](crate::OperatorCommand::Trace).
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Trace {
+pub struct TraceEvents {
     /// Events up to this time were not recorded, or are forgotten.
     pub complete_after: u64,
     /// The events after the time that was asked for, the oldest first.
