@@ -26,14 +26,14 @@ use super::{archive, used_ids};
 ///
 /// # Errors
 /// If a file is missing, malformed or another replica's, if there is data already, if the cluster
-/// was founded for a restore, or if the data is `lost` and there is no other replica.
+/// was founded for a restore, or if the data is `lost` and the others are no quorum.
 pub fn format(paths: &Paths, me: ReplicaId, lost: bool) -> anyhow::Result<()> {
     let member = Member::load(paths, me)?;
     let Member { file, owner, options, .. } = &member;
     ensure!(
-        !lost || file.replicas.len() > 1,
-        "{} lists no other replica, so there is none to fetch the state from. Use `bftfs-node \
-         restore` with a backup instead (docs/restore.md)",
+        !lost || file.replicas.len() > file.cluster().quorum(),
+        "the other replicas in {} are too few to go on without this one, so no recovery could \
+         end. Restore the cluster from a backup or an export instead (docs/restore.md)",
         paths.cluster.display()
     );
     let records = if lost {
