@@ -20,7 +20,7 @@ use bftfs_net::Links;
 use bftfs_proto::auth::PublicKey;
 use bftfs_proto::config::{Cluster, quorum};
 use bftfs_proto::engine::{Record, To};
-use bftfs_proto::message::{Message, SlotStatus};
+use bftfs_proto::message::{Message, SlotStatus, ViewChange};
 use bftfs_proto::types::{Principal, ReplicaId, Seq, View};
 use bftfs_proto::{Digest, codec};
 use serde::{Deserialize, Serialize};
@@ -48,8 +48,8 @@ pub(crate) struct Introductions {
     /// What the file has. Nobody is told anything else.
     saved: Option<Kept>,
     has_warned: bool,
-    /// So many replicas, from the first, may have voted while the directory had no usable file.
-    missed: usize,
+    /// What happened while the directory had no usable file.
+    missed: Votes,
     /// Those who have answered this run, and whether they name another directory.
     objects: BTreeMap<ReplicaId, bool>,
 }
@@ -80,8 +80,8 @@ impl Introductions {
         let (is_new, first) = (is_blank && !is_alone, BTreeMap::new());
         let mut kept = saved.clone().unwrap_or(Kept { own, is_new, first });
         kept.is_new &= !has_recovered;
-        let (missed, objects) =
-            (if saved.is_none() { voters(remains) } else { 0 }, BTreeMap::new());
+        let missed = if saved.is_none() { Votes::in_journal(remains) } else { Votes::default() };
+        let objects = BTreeMap::new();
         Ok(Self { data: data.to_owned(), kept, saved, has_warned: false, missed, objects })
     }
 
@@ -92,8 +92,10 @@ impl Introductions {
     /// Due once `file` has the members of the state, and before the journal gets a record: from
     /// then on, only the file tells that the directory is new.
     pub(crate) fn begin(&mut self, file: &ClusterFile) -> anyhow::Result<()> {
-        let missed = file.replicas.iter().take(self.missed);
-        self.kept.first.extend(missed.map(|it| (it.key, UNSEEN)));
+        let cluster = file.cluster();
+        let members = (0..).map(ReplicaId).zip(&file.replicas);
+        let missed = members.filter(|(id, _)| self.missed.may_include(*id, &cluster));
+        self.kept.first.extend(missed.map(|(_, it)| (it.key, UNSEEN)));
         ensure!(self.save() || !self.is_new(), "cannot write in {}", self.data.display());
         Ok(())
     }
@@ -181,28 +183,65 @@ impl Introductions {
     }
 }
 
-/// Of how many replicas, from the first, a directory shows votes, as [`shows_votes`] counts them. A
-/// founding that has lacked its quorum has at most the proposals of the first primary.
-fn voters(remains: &Remains) -> usize {
-    let is_proposal = |it: &Record| matches!(it, Record::Accepted { view: View(0), .. });
-    let has_had_quorum = remains.checkpoint.is_some_and(|root| root.seq > Seq(0))
-        || remains.records.iter().any(|it| !is_proposal(it) && !matches!(it, Record::View(_)));
-    if has_had_quorum { usize::MAX } else { remains.records.iter().any(is_proposal).into() }
+/// What a replica of 0.5.0 shows of the votes of others.
+#[derive(Debug, Default)]
+struct Votes {
+    /// The highest sequence number for which a quorum may have voted.
+    by_quorum: u64,
+    /// The batches that it has accepted. Each is a vote of the primary of its view.
+    proposals: Vec<(View, Seq)>,
+}
+
+impl Votes {
+    fn in_journal(remains: &Remains) -> Self {
+        let mut votes = Self::default();
+        let seqs = remains.records.iter().filter_map(|record| match record {
+            Record::Accepted { view, seq, .. } => {
+                votes.proposals.push((*view, *seq));
+                None
+            }
+            Record::Claimed(checkpoint, _) => Some(checkpoint.seq),
+            Record::Stable(_, root) => Some(root.seq),
+            // A change of members was executed.
+            Record::Members(..) => Some(Seq(1)),
+            Record::Recovery(_) => Some(Seq(u64::MAX)),
+            other => other.seq(),
+        });
+        let highest = seqs.chain(remains.checkpoint.map(|root| root.seq)).max();
+        Self { by_quorum: highest.map_or(0, |seq| seq.0), ..votes }
+    }
+
+    fn in_view_change(change: &ViewChange) -> Self {
+        let prepared = change.prepared.iter().map(|vote| vote.seq);
+        let proposals = change.accepted.iter().map(|vote| (vote.view, vote.seq)).collect();
+        Self { by_quorum: prepared.fold(change.stable, Seq::max).0, proposals }
+    }
+
+    /// Whether the present key of this replica may be among the voters.
+    fn may_include(&self, id: ReplicaId, cluster: &Cluster) -> bool {
+        let (begun, _) = arrival(id, cluster);
+        let is_its = |&(view, seq): &(View, Seq)| cluster.primary(view) == id && seq > begun;
+        self.by_quorum > begun.0 || self.proposals.iter().any(is_its)
+    }
+}
+
+/// The present key of this replica has voted at most after this checkpoint, and from this view on.
+fn arrival(id: ReplicaId, cluster: &Cluster) -> (Seq, View) {
+    let change = cluster.members.last_change();
+    let has_come = change.is_some_and(|it| it.replica == id && it.key != it.former.key);
+    if has_come { (cluster.begun(), cluster.first_view()) } else { (Seq(0), View(0)) }
 }
 
 /// Whether a peer that runs 0.5.0 shows that anybody has voted since the key of `me` became a
 /// member. `None` if this message does not tell.
 fn shows_votes(from: ReplicaId, said: &Message, cluster: &Cluster, me: ReplicaId) -> Option<bool> {
-    let change = cluster.members.last_change();
-    let has_come = change.is_some_and(|it| it.replica == me && it.key != it.former.key);
-    let (begun, first) =
-        if has_come { (cluster.begun(), cluster.first_view()) } else { (Seq(0), View(0)) };
-    // A batch that a peer has accepted from this key is its vote, too.
-    let is_own = |view| cluster.primary(view) == me;
     if let Message::Status(status) = said {
+        let (begun, first) = arrival(me, cluster);
+        // A batch that a peer has accepted from this key is its vote, too.
+        let is_own = cluster.primary(status.view) == me;
         let earlier = usize::try_from(begun.0.saturating_sub(status.executed.0));
         let slots = earlier.ok().and_then(|it| status.slots.get(it..)).unwrap_or_default();
-        let least = if is_own(status.view) { SlotStatus::Accepted } else { SlotStatus::Prepared };
+        let least = if is_own { SlotStatus::Accepted } else { SlotStatus::Prepared };
         let shows = status.executed > begun
             || status.recovery_bounds.is_some()
             || slots.iter().any(|slot| *slot >= least);
@@ -212,9 +251,7 @@ fn shows_votes(from: ReplicaId, said: &Message, cluster: &Cluster, me: ReplicaId
     } else if let Message::ViewChange(change) = said
         && change.replica == from
     {
-        let proposed = change.accepted.iter().filter(|vote| is_own(vote.view));
-        let mut votes = change.prepared.iter().chain(proposed);
-        Some(change.stable > begun || votes.any(|vote| vote.seq > begun))
+        Some(Votes::in_view_change(change).may_include(me, cluster))
     } else {
         None
     }
@@ -224,7 +261,7 @@ fn shows_votes(from: ReplicaId, said: &Message, cluster: &Cluster, me: ReplicaId
 mod tests {
     use bftfs_proto::auth::Signature;
     use bftfs_proto::members::{Change, Former};
-    use bftfs_proto::message::{Status, ViewChange, Vote};
+    use bftfs_proto::message::{Status, Vote};
 
     use super::*;
 
@@ -267,6 +304,19 @@ mod tests {
             assert_eq!(objects(0, (1, true), &[Empty]), Some(true));
             assert_eq!(objects(0, (2, false), &[Accepted]), Some(true), "its own proposal");
         }
+    }
+
+    #[test]
+    fn the_journal_of_0_5_0_counts_against_a_key_only_since_it_came() {
+        let cluster = cluster(true);
+        let voters = |seq| {
+            let prepared = Record::Prepared { view: View(0), seq, digest: Digest::ZERO };
+            let votes =
+                Votes::in_journal(&Remains { records: vec![prepared], ..Remains::default() });
+            [PEER, ME].map(|id| votes.may_include(id, &cluster))
+        };
+        assert_eq!(voters(cluster.begun()), [true, false]);
+        assert_eq!(voters(cluster.begun().next()), [true, true]);
     }
 
     #[test]

@@ -124,6 +124,17 @@ fn a_new_key_takes_the_place_of_one_of_two() -> Result<()> {
 }
 
 #[test]
+fn a_key_that_came_before_the_upgrade_and_starts_after_it_serves() -> Result<()> {
+    run(r"
+        found 2; mv ca/replica-1 ca/replica-9; begin $OLD 0 9; work
+        address=127.0.0.1:$((PORT + 2)); $NEW/bftfs-certs replica --dir ca --address $address 1
+        $OLD/bftfs-node admin --timeout 15s --dir ca/client-admin replica set 1 --unchecked \
+            --certificate ca/replica-1/replica.crt --address $address || :
+        shows 0 '.view >= 1000000000'; stop 0; start $NEW 0; begin $NEW 1; votes 1; work
+    ")
+}
+
+#[test]
 fn two_replicas_grow_to_four() -> Result<()> {
     run(r"
         found 2; begin $OLD 0 1; work
