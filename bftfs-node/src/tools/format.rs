@@ -33,7 +33,7 @@ pub fn format(paths: &Paths, me: ReplicaId, lost: bool) -> anyhow::Result<()> {
     ensure!(
         !lost || file.replicas.len() > file.cluster().quorum(),
         "the other replicas in {} are too few to go on without this one, so no recovery could \
-         end. Restore the cluster from a backup or an export instead (docs/restore.md)",
+         end. Use `bftfs-node restore` with a backup instead (docs/restore.md)",
         paths.cluster.display()
     );
     let records = if lost {

@@ -141,13 +141,13 @@ async fn a_check_and_a_successor_end_although_the_queue_of_the_socket_is_full() 
 }
 
 #[test]
-fn a_single_replica_is_sent_to_its_backups_instead_of_recovering() {
-    for (replicas, status) in [(1, 1), (4, 0)] {
+fn one_or_two_replicas_are_sent_to_their_backups_instead_of_recovering() {
+    for (replicas, status) in [(1, 1), (2, 1), (3, 0), (4, 0)] {
         let cluster = Cluster::format(replicas, None, LEVEL);
         let (code, text) = said(&mut node(&cluster, "recover --dir replica-0 --data new"));
         assert_eq!(code, status, "{text}");
-        assert_eq!(text.contains("`bftfs-node restore`"), replicas == 1, "{text}");
-        assert_eq!(cluster.dir.path().join("new").exists(), replicas > 1);
+        assert_eq!(text.contains("`bftfs-node restore`"), replicas < 3, "{text}");
+        assert_eq!(cluster.dir.path().join("new").exists(), replicas > 2);
     }
 }
 

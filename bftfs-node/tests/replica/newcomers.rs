@@ -48,19 +48,6 @@ fn a_key_that_has_voted_recovers_although_no_other_replica_ran_at_first() {
 }
 
 #[test]
-fn a_recovery_that_could_not_end_is_refused() {
-    for (replicas, can_end) in [(1, false), (2, false), (3, true)] {
-        let cluster = Cluster::format(replicas, None, LEVEL);
-        fs::remove_dir_all(cluster.data(0)).unwrap();
-        let mut recover = cluster.command_with("recover", 0, &cluster.data(0));
-        let output = recover.stderr(Stdio::piped()).output().unwrap();
-        let said = String::from_utf8_lossy(&output.stderr);
-        assert_eq!(output.status.success(), can_end, "{replicas}: {said}");
-        assert_eq!(said.contains("no recovery could end"), !can_end, "{replicas}: {said}");
-    }
-}
-
-#[test]
 fn a_late_founder_votes_at_once_also_after_the_others_have_restarted() {
     let mut cluster = Cluster::format(4, None, LEVEL);
     (0..3).for_each(|id| cluster.start_one(id));

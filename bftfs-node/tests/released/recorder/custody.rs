@@ -99,7 +99,8 @@ pub(super) fn large(s: &mut Script) {
     let ino = s.file(holder, create(top, "file", 0o666));
     s.succeed(holder, [redelegate(ino), take(ino)]);
     let locks: Vec<_> = (1..=1024).map(|at| (ino, 2 * at, 2 * at)).collect();
-    s.refuse(holder, EINVAL, [hand_back(ino, &locks[..513])]);
+    let too_long = Operation::ReturnCustody { ino, locks: vec![0; (32 << 10) + 1].into() };
+    s.refuse(holder, EINVAL, [hand_back(ino, &locks[..513]), too_long]);
     rise(s);
     s.succeed(holder, [take(ino), hand_back(ino, &locks)]);
     s.refuse(holder, EAGAIN, [take(ino)]);
