@@ -17,7 +17,7 @@ mod interrupts;
 mod kernel;
 mod last_pages;
 mod locks;
-mod own_calls;
+pub(crate) mod own_calls;
 mod page_cache;
 mod read_replies;
 mod refresh;
@@ -39,7 +39,6 @@ use crate::stats::Stats;
 
 pub(crate) use kernel::Kernel;
 pub(crate) use last_pages::{Extent, PageSink};
-pub(crate) use own_calls::OwnCalls;
 pub(crate) use page_cache::NEEDS_PAGE_CACHE;
 
 use indexes::Indexes;

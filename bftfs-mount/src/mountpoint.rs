@@ -12,7 +12,7 @@ use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags};
 use rustix::io::Errno;
 use rustix::mount::{MountFlags, UnmountFlags};
 
-use crate::fuse::{Fuse, OwnCalls};
+use crate::fuse::{Fuse, own_calls};
 use crate::mount_table;
 use crate::options::MountOptions;
 use crate::options::labels::Labels;
@@ -101,9 +101,10 @@ pub(crate) fn mount_labelled(
     mode: Mode,
     serve: Fuse,
 ) -> io::Result<Session<Fuse>> {
-    let (kernel, own_calls) = (serve.kernel(), OwnCalls::start()?);
+    own_calls::start()?;
+    let kernel = serve.kernel();
     let session = open_session(path, options, mode, serve)?;
-    kernel.mounted(path, session.notifier(), own_calls);
+    kernel.mounted(path, session.notifier());
     Ok(session)
 }
 

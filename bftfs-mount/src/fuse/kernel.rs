@@ -9,8 +9,8 @@ use std::time::Duration;
 use fuser::{INodeNo, Notifier};
 use tracing::warn;
 
-use super::OwnCalls;
 use super::last_pages::LastPages;
+use super::own_calls;
 use crate::mount_table;
 use crate::sentinel::Sentinel;
 
@@ -24,14 +24,12 @@ pub(crate) struct Kernel {
     /// Its device in the table of mounts.
     device: Arc<OnceLock<String>>,
     sentinel: Arc<OnceLock<Sentinel>>,
-    own_calls: Arc<OnceLock<OwnCalls>>,
     pub(crate) last_pages: LastPages,
 }
 
 impl Kernel {
     /// The file system is mounted on `point`.
-    pub(crate) fn mounted(&self, point: &Path, notifier: Notifier, own_calls: OwnCalls) {
-        let _first = self.own_calls.set(own_calls);
+    pub(crate) fn mounted(&self, point: &Path, notifier: Notifier) {
         if let Ok(entry) = mount_table::find(point) {
             let _first = Sentinel::of(&entry.device).map(|sentinel| self.sentinel.set(sentinel));
             let _first = self.device.set(entry.device);
@@ -49,7 +47,7 @@ impl Kernel {
         }
     }
 
-    /// Waits for a system call on the mount's own files: see [`OwnCalls::run`]. The calling thread
+    /// Waits for a system call on the mount's own files: see [`own_calls::run`]. The calling thread
     /// must be [aside](Self::aside).
     pub(super) fn own_call<T: Send + 'static>(
         &self,
@@ -57,7 +55,7 @@ impl Kernel {
     ) -> Option<T> {
         // A seccomp filter can make these threads share the device.
         self.post_sentinel();
-        self.own_calls.get()?.run(call)
+        own_calls::run(call)
     }
 
     /// Has the kernel write back and drop its pages of a file, then calls `next`.

@@ -10,44 +10,45 @@ use std::{fs, io, thread};
 
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::signal::SigSet;
+use parking_lot::Mutex;
 use tracing::{debug, warn};
 
 use crate::session::timer::Action;
 
 /// The way to a thread that starts the others, which share its table.
-#[derive(Debug)]
-pub(crate) struct OwnCalls(Sender<Action>);
+static CALLS: Mutex<Option<Sender<Action>>> = Mutex::new(None);
 
-impl OwnCalls {
-    /// Call it before mounting: closing the copy of a descriptor can wait for its file system.
-    pub(crate) fn start() -> io::Result<Self> {
-        let (calls, asked) = mpsc::channel::<Action>();
-        let (is_ready, ready) = mpsc::channel();
-        let named = || thread::Builder::new().name("own-call".to_owned());
-        named().spawn(move || {
-            let _heard = is_ready.send(leave_descriptors());
-            for call in asked {
-                if let Err(error) = named().spawn(call) {
-                    warn!("cannot start a thread to write back or stat an open file: {error}");
-                }
+/// Call it before mounting. It acts once in a process: closing the copy of a descriptor flushes its
+/// file, which may be on an earlier mount.
+pub(crate) fn start() -> io::Result<()> {
+    let mut started = CALLS.lock();
+    if started.is_some() {
+        return Ok(());
+    }
+    let (calls, asked) = mpsc::channel::<Action>();
+    let (is_ready, ready) = mpsc::channel();
+    let named = || thread::Builder::new().name("own-call".to_owned());
+    named().spawn(move || {
+        let _heard = is_ready.send(leave_descriptors());
+        for call in asked {
+            if let Err(error) = named().spawn(call) {
+                warn!("cannot start a thread to write back or stat an open file: {error}");
             }
-        })?;
-        if let Ok(Err(error)) = ready.recv() {
-            debug!("cannot unshare descriptors: {error}; only the sentinel frees a killed mount");
         }
-        Ok(Self(calls))
+    })?;
+    if let Ok(Err(error)) = ready.recv() {
+        debug!("cannot unshare descriptors: {error}; only the sentinel frees a killed mount");
     }
+    *started = Some(calls);
+    Ok(())
+}
 
-    /// Waits for `call`, which must use no descriptor that it has not opened. `None` if no thread
-    /// can be started.
-    pub(super) fn run<T: Send + 'static>(
-        &self,
-        call: impl FnOnce() -> T + Send + 'static,
-    ) -> Option<T> {
-        let (done, result) = mpsc::channel();
-        self.0.send(Box::new(move || _ = done.send(call()))).ok()?;
-        result.recv().ok()
-    }
+/// Waits for `call`, which must use no descriptor that it has not opened. `None` if no thread can
+/// be started.
+pub(super) fn run<T: Send + 'static>(call: impl FnOnce() -> T + Send + 'static) -> Option<T> {
+    let (done, result) = mpsc::channel();
+    CALLS.lock().as_ref()?.send(Box::new(move || _ = done.send(call()))).ok()?;
+    result.recv().ok()
 }
 
 /// Gives the calling thread an empty table of descriptors.
