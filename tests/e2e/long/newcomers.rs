@@ -91,11 +91,13 @@ fn a_mixed_founding_serves_under_a_primary_of_today() -> Result<()> {
 #[test]
 fn a_founding_that_is_upgraded_before_it_has_a_quorum_serves() -> Result<()> {
     run(r"
-        found 5; begin $OLD 0 1 2
-        until status 1 --json | jq -e '.counters.sent.prepare' &&
-            status 2 --json | jq -e '.counters.sent.prepare'
-        do
-            $OLD/bftfs-node admin --timeout 3s --dir ca/client-admin list || :
+        found 5
+        # They may leave their view before a proposal has reached both backups.
+        for try in {1..10}; do
+            begin $OLD 1 2 0; $OLD/bftfs-node admin --timeout 5s --dir ca/client-admin list || :
+            status 1 --json | jq -e '.counters.sent.prepare' &&
+                status 2 --json | jq -e '.counters.sent.prepare' && break
+            ((try < 10)); for it in 0 1 2; do lose $it; done
         done
         lose 0; stop 1 2; start $NEW 1 2; begin $NEW 0 3 4; work; recovers 0; stop 1; work
     ")
