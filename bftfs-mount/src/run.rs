@@ -117,7 +117,7 @@ pub fn run(cli: Cli) -> Result<(), MountError> {
             files.enable_async_append();
         }
         if further.async_write {
-            files.enable_async_write(nanos(further.actimeo));
+            files.enable_async_write();
         }
     });
     let policy = options.policy(mode).with_cache_bytes(cli.cache_bytes);

@@ -80,8 +80,8 @@ impl Volume {
             Ok(Response::RetainedTop(top)) if top.is_some() == expected => next(call),
             _ => call.finish(Err(Error::PERM)),
         };
-        // No delegated file is retained, and the question would end its delegation.
-        if self.connection().files(|files| files.owns(ino)) {
+        // The question would end its delegation.
+        if self.connection().files(|files| files.owns_unretained(ino)) {
             return judge(call, Ok(Response::RetainedTop(None)));
         }
         self.session().ask(who, Operation::RetainedTop { ino }, call, judge);

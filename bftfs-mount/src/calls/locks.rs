@@ -1,7 +1,7 @@
 //! Calls about locks. Those that release some go on when their process is killed.
 
 use bftfs_file_client::FileCall;
-use bftfs_fs::{Lock, LockClass, LockKind, Operation, access};
+use bftfs_fs::{Lock, LockClass, LockKind, Operation};
 
 use super::Volume;
 use crate::session::{Completion, Interrupt};
@@ -27,13 +27,6 @@ impl Volume {
         } else {
             self.session().start(asked, call, Completion::finish);
         }
-    }
-
-    /// Whether writes through a handle may be queued by `-o async_write`.
-    pub(crate) fn queues_writes(&self, handle: u64) -> bool {
-        let writes =
-            self.inner.handles.get(handle).is_ok_and(|it| it.how.mask & access::WRITE != 0);
-        writes && self.connection().files(|files| files.has_async_write())
     }
 
     /// Returns the first lock of fcntl(2) that conflicts with this one.

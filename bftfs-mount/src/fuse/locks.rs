@@ -18,7 +18,7 @@ impl Fuse {
         owner: u64,
         reply: ReplyEmpty,
     ) {
-        let call = self.closing(node, handle, self.empty(request, Kind::Flush, reply));
+        let call = self.empty(request, Kind::Flush, reply);
         // At the end, locks cover the last pages until the session is closed.
         if self.kernel.last_pages.is_ending() {
             return;

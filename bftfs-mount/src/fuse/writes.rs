@@ -101,7 +101,8 @@ impl Fuse {
         call: Completion<Written>,
     ) -> Completion<Written> {
         // An append that returns at once only guesses the attributes.
-        if !self.volume.attribute_cache().has_copies() || self.volume.session().has_async_writes() {
+        let guesses = || self.volume.connection().files(|files| files.has_async_append());
+        if !self.volume.attribute_cache().has_copies() || guesses() {
             return self.changing([node], call);
         }
         let (volume, kernel, asked) = (self.volume.clone(), self.kernel.clone(), Instant::now());
@@ -112,36 +113,6 @@ impl Fuse {
             match after.filter(|_| !matches!(to, WriteTo::Mapping(_))) {
                 Some(after) => volume.attribute_cache().written(&after, start.as_deref(), asked),
                 None => volume.attribute_cache().changed(Ino(node.0)),
-            }
-            kernel.expire(node);
-            result
-        })
-    }
-
-    /// A close that may send a new file. The mount keeps what that tells of the file.
-    pub(super) fn closing(
-        &self,
-        node: INodeNo,
-        of: FileHandle,
-        call: Completion<()>,
-    ) -> Completion<()> {
-        if !self.volume.attribute_cache().is_on() || !self.volume.queues_writes(of.0) {
-            return call;
-        }
-        let (volume, ino, asked) = (self.volume.clone(), Ino(node.0), Instant::now());
-        // What was sent earlier may be outdated.
-        drop(volume.connection().files(|files| files.take_written(ino)));
-        let kernel = self.kernel.clone();
-        call.map(move |result| {
-            match volume
-                .connection()
-                .files(|files| files.take_written(ino))
-                .filter(|_| result.is_ok())
-            {
-                Some((after, start)) => {
-                    volume.attribute_cache().written(&after, start.as_deref(), asked);
-                }
-                None => volume.attribute_cache().changed(ino),
             }
             kernel.expire(node);
             result

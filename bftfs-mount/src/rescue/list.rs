@@ -27,6 +27,7 @@ pub(super) fn quoted(bytes: &[u8]) -> String {
 pub(super) fn subject(rescue: &Rescue) -> String {
     match rescue.appends() {
         Some((Ino(ino), _)) => format!("inode {ino}"),
+        None if rescue.is_of_new_file() => format!("the file {}", quoted(rescue.directory().0)),
         None => format!("the directory {}", quoted(rescue.directory().0)),
     }
 }
@@ -65,16 +66,21 @@ pub(super) fn changes(rescue: &Rescue, mountpoint: &Path) -> String {
              replicas.\n"
         ));
     }
-    let (name, Ino(top)) = rescue.directory();
+    let (_, Ino(top)) = rescue.directory();
+    let finding = if rescue.is_of_new_file() {
+        &format!("Look for it with `find -inum {top}`.")
+    } else {
+        "Paths begin in that directory. A change shows the paths at its time.\n\
+         A saved file has its last path."
+    };
     format!(
-        "Lost changes in the directory {} (inode {top}) of {mountpoint:?}.\n\
-         Paths begin in that directory. A change shows the paths at its time.\n\
-         A saved file has its last path.\n\
+        "Lost changes in {} (inode {top}) of {mountpoint:?}.\n\
+         {finding}\n\
          If only the answer of the replicas was lost, they have the first changes.\n\
          Others may have changed these files since: compare each before you copy it back.\n\
          The log of the mount has the cause of the loss.\n\n\
          Changes:\n{}",
-        quoted(name),
+        subject(rescue),
         lines.concat()
     )
 }
@@ -136,7 +142,9 @@ fn arguments(path: &dyn Fn(Ino, Option<&[u8]>) -> String, operation: &Operation)
         O::Create { parent, name, mode, truncate, .. } => {
             format!("{}, {}{}", entry(parent, name), bits(mode), truncated(truncate))
         }
-        O::Mkdir { parent, name, mode } | O::MkdirDelegated { parent, name, mode } => {
+        O::Mkdir { parent, name, mode }
+        | O::MkdirDelegated { parent, name, mode }
+        | O::CreateDelegated { parent, name, mode, .. } => {
             format!("{}, {}", entry(parent, name), bits(mode))
         }
         O::Mknod { parent, name, kind, mode, rdev } => {

@@ -17,8 +17,8 @@
 //! - Locks wait for the log too, unless this mount keeps them itself (`custody.rs`).
 //! - No more is acknowledged than the link carries in about a second (`pace.rs`), and than the
 //!   budget allows that the replicas gave (`terms.rs`). Without a budget, nothing is.
-//! - As an option, appends to other files, and all writes to new ones, are acknowledged early too
-//!   (`appends.rs`).
+//! - A new file in any other directory is delegated by itself until its close (`new_files.rs`).
+//! - As an option, appends to undelegated files are acknowledged early too (`appends.rs`).
 
 mod absent;
 mod answers;
@@ -34,6 +34,7 @@ mod knocks;
 mod locks;
 mod log;
 mod lost;
+mod new_files;
 mod new_names;
 pub(crate) mod output;
 mod outside;
@@ -168,6 +169,8 @@ enum Request {
     Pass(Submission),
     /// A directory that may be delegated: its parent and name.
     Mkdir(Submission, Ino, Bytes),
+    /// The same for a file.
+    Create(Submission, Ino, Bytes),
     /// Whether the user of a lookup may search the directory that has a delegated one.
     Search(Submission, Ino),
     /// Whether a delegation still stands.
@@ -197,6 +200,7 @@ impl Request {
         match self {
             Self::Pass(submission)
             | Self::Mkdir(submission, ..)
+            | Self::Create(submission, ..)
             | Self::Search(submission, ..)
             | Self::Outside(submission, _) => Some(submission),
             Self::Proof(_)
@@ -216,10 +220,13 @@ impl Request {
 #[derive(Debug)]
 pub(crate) struct WriteBehind {
     settings: BehindSettings,
+    /// New files are delegated whatever the settings are, and are used without asking whether
+    /// their delegations stand.
+    pub(crate) async_write: bool,
     now: Mono,
     /// Delegations by their last numbers.
     held: BTreeMap<Ino, Held>,
-    /// Directories to return that the replicas may have delegated without this mount knowing it.
+    /// What to return that the replicas may have delegated without this mount knowing it.
     /// `None` while that cannot have happened.
     strays: Option<BTreeSet<Ino>>,
     log: Log,
@@ -269,6 +276,7 @@ impl WriteBehind {
     pub(crate) fn new(settings: BehindSettings) -> Self {
         Self {
             settings,
+            async_write: false,
             now: Mono(0),
             held: BTreeMap::new(),
             strays: None,
@@ -311,7 +319,8 @@ impl WriteBehind {
             self.waits_due(),
             self.knocks.due(),
             self.custodies.due(),
-            self.appends.due(self.now),
+            self.idle_files_due(),
+            self.appends.has_results().then_some(self.now),
             self.resends.has_results().then_some(self.now),
         ];
         retries.chain(others.into_iter().flatten()).min()
@@ -374,6 +383,10 @@ impl WriteBehind {
             Request::Mkdir(submission, parent, name) => {
                 let result = self.decode(result);
                 self.on_made(submission, (parent, name), sent_at, result);
+            }
+            Request::Create(submission, parent, name) => {
+                let result = self.decode(result);
+                self.on_created(submission, (parent, name), sent_at, result);
             }
             Request::Search(submission, last) => {
                 let result = self.decode(result);
@@ -467,7 +480,7 @@ impl WriteBehind {
     /// Others want files of a delegation.
     pub(crate) fn wanted(&mut self, now: Mono, top: Ino) {
         self.now = now;
-        match self.held.iter().find(|(_, held)| held.top() == top) {
+        match self.held.iter().find(|(_, held)| held.number() == top) {
             Some((&last, held)) if !self.may_be_own_nudge(held) => self.give_back(last),
             Some(_) => {}
             None => self.strays.iter_mut().for_each(|strays| strays.extend([top])),
@@ -479,8 +492,7 @@ impl WriteBehind {
     pub(crate) fn leave(&mut self, now: Mono) {
         self.now = now;
         (self.settings.delegates, self.appends.is_on) = (false, false);
-        self.appends.batching = None;
-        self.send_batches(Mono(u64::MAX));
+        self.async_write = false;
         self.give_all_back();
         self.send_log();
         self.pass_large();
@@ -495,7 +507,7 @@ impl WriteBehind {
         for (_, submission) in due {
             self.again(submission, known);
         }
-        self.send_batches(now);
+        self.return_idle_files();
         self.knock();
         self.end_late_waits();
         self.settle_resends();
@@ -552,7 +564,7 @@ impl WriteBehind {
         home_of(&self.held, ino)
     }
 
-    /// The directory of the delegation that has a file.
+    /// The top of the delegation that has a file.
     pub(crate) fn top_of(&self, ino: Ino) -> Option<Ino> {
         self.held.get(&self.home_of(ino)?).map(Held::top)
     }

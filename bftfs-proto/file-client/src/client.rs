@@ -55,7 +55,6 @@ impl FileClient {
         self.session.fault = fault;
         self.behind.fault = fault;
         self.behind.appends.are_overtaken = fault == Some(FileFault::OvertakeAppends);
-        self.behind.appends.fills_gaps = fault == Some(FileFault::FillGaps);
         self
     }
 
@@ -89,29 +88,20 @@ impl FileClient {
         self.behind.appends.is_on = true;
     }
 
-    /// The same for writes at any offset, without `append`, to a file that this client makes
-    /// outside delegated and retained directories, until its last close. They are sent when a call
-    /// waits for them, or after [`BehindSettings::commit_nanos`]. Reads do not wait. For
-    /// `stale_nanos` after the creation, reads may lack what other clients have written.
-    pub fn enable_async_write(&mut self, stale_nanos: u64) {
-        self.behind.appends.batching = Some(stale_nanos);
+    /// From now on, new files are delegated to this client whatever its settings are, from level 6.
+    /// It does not ask whether such a delegation stands, so it needs no cache. After a revocation,
+    /// reads may therefore lack what other clients have written.
+    pub fn enable_async_write(&mut self) {
+        self.behind.async_write = true;
     }
 
     /// Whether [`Self::enable_async_write`] is in force.
     #[must_use]
     pub fn has_async_write(&self) -> bool {
-        self.behind.appends.batching.is_some()
+        self.behind.async_write
     }
 
-    /// If the last queued write that the replicas executed was the last to this file, returns once
-    /// the attributes that it left, and its bytes if they begin the file. For a driver that keeps
-    /// copies. Only with [`Self::enable_async_write`].
-    pub fn take_written(&mut self, ino: Ino) -> Option<(Attributes, Option<Vec<u8>>)> {
-        let appends = &mut self.behind.appends;
-        appends.last.take_if(|(left, _)| left.ino == ino).filter(|_| !appends.has(ino))
-    }
-
-    /// Exempts a handle from [`Self::enable_async_append`] and [`Self::enable_async_write`].
+    /// Exempts a handle from [`Self::enable_async_append`].
     pub fn disable_async_append(&mut self, open: OpenId) {
         self.session.disable_async_append(open);
     }
@@ -377,6 +367,12 @@ impl FileClient {
     #[must_use]
     pub fn owns(&self, ino: Ino) -> bool {
         self.behind.owns(ino)
+    }
+
+    /// Whether it is also known not to be retained.
+    #[must_use]
+    pub fn owns_unretained(&self, ino: Ino) -> bool {
+        self.behind.owns_unretained(ino)
     }
 
     /// Whether a call that uses both files would end a delegation of this client.

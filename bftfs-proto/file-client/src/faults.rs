@@ -87,9 +87,6 @@ faults! {
     OvertakeAppends = "overtake-appends";
     /// A close waits for no writes.
     EarlyClose = "early-close";
-    /// Zeros are sent for the gaps between the writes to a new file.
-    #[cfg_attr(not(feature = "faults"), expect(dead_code, reason = "only `breaking` names it"))]
-    FillGaps = "fill-gaps";
     /// A call that makes, removes or moves a name in a delegation returns before it is sent.
     EarlyNames = "early-names";
     /// So do other changes, such as a chmod or a truncation.

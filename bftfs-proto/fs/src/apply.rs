@@ -93,6 +93,11 @@ impl Executor for Ordered<'_> {
             founders,
             nudges: self.nudges,
         };
+        if self.admitted.unchanged_since.is_some()
+            && let Some(ino) = call.operation.resendable_file()
+        {
+            writer.resume_making(ino);
+        }
         let refused = contents && reach.is_shared() && writer.reader().is_disk_scarce();
         let outcome =
             if refused { Err(Errno::ENOSPC) } else { writer.charged(&call.operation, change) };

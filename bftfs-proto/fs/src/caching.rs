@@ -19,6 +19,7 @@ use crate::layout::{COOKIE_FIRST, COOKIE_SELF};
 use crate::objects::{self, atime, delegation, file, name, rights};
 use crate::operation::{Operation, Outcome, Response, Touch};
 use crate::service::FileSystem;
+use crate::sessions::new_files::unmarked_file;
 
 impl Caching for FileSystem {
     fn key(&self, operation: &Bytes) -> Option<Bytes> {
@@ -54,6 +55,14 @@ impl Caching for FileSystem {
         }
         if let Ok(Response::Delegated { attributes, .. }) = &outcome {
             return Vec::from([held(attributes.ino)]);
+        }
+        if let Ok(Response::DelegatedFile(grant)) = &outcome {
+            // The way to the file may be moved out of the client's subtree.
+            let (mut held, own) = (held(grant.attributes.ino), rights(grant.attributes.ino));
+            let is_needed = |it: &_| objects::is_about_access(*it) && *it != own;
+            let is_confined = grant.rule.subtree.is_some();
+            held.objects.extend(objects.iter().copied().filter(|it| is_confined && is_needed(it)));
+            return Vec::from([held]);
         }
         if let (Some((at, range)), Ok(Response::Data(data))) =
             (pieces::range(&call.operation), &outcome)
@@ -146,6 +155,7 @@ pub fn holds(top: Ino) -> Bytes {
 fn found(operation: &Operation) -> Option<(Ino, &Bytes)> {
     if let Operation::Lookup { parent, name }
     | Operation::Create { parent, name, .. }
+    | Operation::CreateDelegated { parent, name, .. }
     | Operation::Mknod { parent, name, .. }
     | Operation::Mkdir { parent, name, .. }
     | Operation::MkdirDelegated { parent, name, .. }
@@ -336,7 +346,7 @@ fn scope(operation: &Operation) -> Scope {
         }
         // The answers about delegated files do not come from the replicas.
         Operation::Log { returned, .. } | Operation::LaneLog { returned, .. } => {
-            returned.iter().map(|top| delegation(*top)).collect()
+            returned.iter().map(|top| delegation(unmarked_file(*top).unwrap_or(*top))).collect()
         }
         Operation::IfUnchanged { .. } => {
             return operation
@@ -356,6 +366,7 @@ fn scope(operation: &Operation) -> Scope {
         | Operation::Removexattr { ino, .. } => Vec::from([file(*ino), rights(*ino)]),
         Operation::Copy { ino, target, .. } => Vec::from([atime(*ino), file(*target)]),
         Operation::Create { parent, name: new, .. }
+        | Operation::CreateDelegated { parent, name: new, .. }
         | Operation::Mknod { parent, name: new, .. }
         | Operation::Mkdir { parent, name: new, .. }
         | Operation::MkdirDelegated { parent, name: new, .. }

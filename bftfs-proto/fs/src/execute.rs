@@ -125,7 +125,10 @@ impl Operation {
                 fs.where_named(ino, |fs| fs.setattr(ino, set, open))
             }),
             Self::Create { parent, ref name, mode, exclusive, mask, truncate } => {
-                on.change(|fs| fs.create(parent, name, mode, exclusive, mask, truncate))
+                on.change(|fs| fs.create((parent, name), mode, (exclusive, mask, truncate), false))
+            }
+            Self::CreateDelegated { parent, ref name, mode, exclusive, mask, truncate } => {
+                on.change(|fs| fs.create((parent, name), mode, (exclusive, mask, truncate), true))
             }
             Self::Mknod { parent, ref name, kind, mode, rdev } => {
                 on.change(|fs| fs.mknod(parent, name, kind, mode, rdev))

@@ -25,6 +25,7 @@ pub use crate::sessions::delegation::{
 pub use crate::sessions::home::{TURN_NANOS, USED_NANOS};
 pub use crate::sessions::locks::FileLocks;
 pub use crate::sessions::locks::custody::LockTable;
+pub use crate::sessions::new_files::{marked_file, unmarked_file};
 pub use crate::sessions::ranges::Ranges;
 pub use crate::sessions::records::{ANSWER_BLOCKS, DelegatedRecord, continuation, decode_records};
 pub use crate::state::{Circumstances, Delegated, Reach, limit};

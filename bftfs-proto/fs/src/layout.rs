@@ -30,6 +30,7 @@
 //!               18 replica          the DiskSpace that it reported, if not enough, and its session
 //! delegation    19 last             Delegation: files up to this number, which one session uses
 //! holder        20                  number of sessions that have delegations
+//!               20 1                until when no new file is delegated
 //!               20 session          Holder: what a session has sent of its changes
 //!               20 session 1        the count and the last time of its express lane
 //! home          21 last             Home: files up to this number, which can be delegated again
@@ -485,6 +486,8 @@ pub(crate) fn intact_key(top: Ino) -> [u8; 9] {
 pub(crate) const HOLDERS_KEY: &[u8] = &[table::HOLDER];
 /// Until when no room is set aside for holders, because another operation needs it.
 pub(crate) const ROOM_KEY: &[u8] = &[table::HOLDER, 0];
+/// Until when no new file is delegated.
+pub(crate) const FILES_WANTED_KEY: &[u8] = &[table::HOLDER, 1];
 
 pub(crate) fn holder_key(session: SessionId) -> [u8; 9] {
     one(table::HOLDER, session.0)

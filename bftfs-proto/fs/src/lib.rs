@@ -67,4 +67,5 @@ pub use sessions::delegation::{
 pub use sessions::locks::{
     FILE_LOCKS_MAX, LockNudge, SESSION_LOCKS_MAX, SESSION_WAITS_MAX, nudged_owner,
 };
+pub use sessions::new_files::FileGrant;
 pub use stall::{AwaitedFiles, awaited_file};

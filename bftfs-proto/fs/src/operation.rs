@@ -749,7 +749,8 @@ pub enum Operation {
         first: u64,
         /// The operations, in order.
         entries: Vec<Logged>,
-        /// Directories whose delegations the session returns after that.
+        /// The delegations that the session returns after that. That of one file has the highest
+        /// bit set in its number.
         returned: Vec<Ino>,
         /// The encoded calls, one after the other.
         #[serde(skip)]
@@ -775,5 +776,21 @@ pub enum Operation {
         sessions: Vec<SessionId>,
         /// Whether it reclaims the [custody](Self::TakeCustody) that has the file instead.
         is_custody: bool,
+    },
+    /// As [`Self::Create`], and delegates a new file to this session. Returns
+    /// [`Response::DelegatedFile`], or [`Response::Attributes`] if it was only created or opened.
+    CreateDelegated {
+        /// The directory.
+        parent: Ino,
+        /// The name.
+        name: Bytes,
+        /// Permission bits of a new file.
+        mode: u32,
+        /// Whether to fail if the file exists.
+        exclusive: bool,
+        /// Bits of [`access`] to check on an existing file.
+        mask: u8,
+        /// Whether to truncate an existing file to 0 bytes.
+        truncate: bool,
     },
 }

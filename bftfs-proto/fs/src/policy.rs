@@ -198,7 +198,7 @@ impl ReplicaPolicy {
         self.freeing.watch(used_bytes, has_garbage(tree), replica.executed(), replica.stable());
         if votes {
             let nudges = self.overdue.nudges(now.mono).filter_map(|(session, top)| {
-                let nudge = Message::Nudge(session, nudge_about(top));
+                let nudge = Message::Nudge(session, nudge_about(tree, top));
                 Some(PolicyOutput::Nudge(replica.client_of(session)?, Box::new(nudge)))
             });
             outputs.extend(nudges);

@@ -20,8 +20,9 @@ use crate::operation::{
 };
 use crate::rules::Admitted;
 use crate::sessions::delegation::{
-    Delegation, Holder, NUMBERS_AT_ONCE, UNSENT_BYTES_MAX, swap_next_number,
+    Delegation, Holder, NUMBERS_AT_ONCE, UNSENT_BYTES_MAX, of_file, swap_next_number,
 };
+use crate::sessions::new_files::unmarked_file;
 use crate::sessions::ranges;
 use crate::state::{Circumstances, Delegated, Reach, Writer, limit};
 
@@ -67,7 +68,7 @@ impl Writer<'_> {
         let has_budget = has(self.tree, Feature::Budgets);
         let granted = self.tree.uncounted(|| self.reader().granted_rule());
         let must_stop = has_budget && !self.tree.uncounted(|| self.is_entitled_to_all());
-        let is_short = !self.reader().has_room(0) || must_stop;
+        let mut is_short = !self.reader().has_room(0) || must_stop;
         if !is_short {
             holder.spare = UNSENT_BYTES_MAX;
         }
@@ -98,7 +99,7 @@ impl Writer<'_> {
             let outcome = if is_broken {
                 Err(Errno::ESTALE)
             } else if has_budget {
-                self.replay_within((&call, &granted), &mut holder, is_short)
+                self.replay_within((&call, &granted), &mut holder, &mut is_short)
             } else {
                 self.replay_at_level_1(&call, holder.last, is_short.then_some(&mut holder.spare))
             };
@@ -167,10 +168,15 @@ impl Writer<'_> {
     }
 
     /// Ends a delegation that the session returns by the number of its directory, or by the next
-    /// one if it may have used numbers for files that it has not sent.
+    /// one if it may have used numbers for files that it has not sent. A file has a marked number.
     fn take_back(&mut self, ino: Ino) {
-        if let Some((last, delegation)) = self.reader().delegation(ino)
+        if let Some(ino) = unmarked_file(ino)
+            && let Some(file) = of_file(self.tree, ino).filter(|it| it.session == self.session)
+        {
+            self.end_delegation(ino, &file, true);
+        } else if let Some((last, delegation)) = self.reader().delegation(ino)
             && delegation.session == self.session
+            && !delegation.is_file()
             && (delegation.top == ino
                 || delegation.top.0 + 1 == ino.0 && has(self.tree, Feature::UnsentNumbers))
         {
@@ -179,24 +185,25 @@ impl Writer<'_> {
     }
 
     /// Executes a logged operation under the rule of its grant, and takes its bytes from `spare`.
-    /// While there is room for all holders, it may take more.
+    /// While there is room for all holders, it may take more. It may leave its payer short.
     fn replay_within(
         &mut self,
         (call, rule): (&Bytes, &Rule),
         Holder { last: time, spare, .. }: &mut Holder,
-        is_short: bool,
+        is_short: &mut bool,
     ) -> Outcome {
         let mut decoded = Call::decode(call).map_err(|_| Errno::EOPNOTSUPP)?;
         if !decoded.operation.may_be_logged() || !has_operation(self.tree, &decoded.operation) {
             return Err(Errno::EOPNOTSUPP);
         }
         let charge = charge(&decoded.operation, call.len());
-        if is_short && charge > *spare {
+        if *is_short && charge > *spare {
             return Err(Errno::ENOSPC);
         }
         let (last, delegation) = self.delegation_of(&mut decoded.operation)?;
-        let since = delegation.since;
-        let reach = Reach::Delegated(Delegated { top: delegation.top, last, since, room: None });
+        let Delegation { top, since, .. } = delegation;
+        let file_time = delegation.is_file().then_some(self.now);
+        let reach = Reach::Delegated(Delegated { top, last, since, room: None, file_time });
         let circumstances = self.circumstances(self.time_of(&mut decoded.operation, *time, since));
         let mut admitted = Admitted::by_holder(decoded, reach, rule)?;
         admitted.sweeps = false;
@@ -211,6 +218,7 @@ impl Writer<'_> {
             // Mounts of release da18de4 count only the charge. The rest matters for the quota.
             let taken = if fs.reader().has_quota_for_holders() { charge } else { taken };
             *spare = spare.saturating_sub(taken);
+            *is_short |= delegation.is_file() && !fs.reader().can_pay_for_log(fs.client, top);
             outcome
         })
     }
@@ -242,7 +250,8 @@ impl Writer<'_> {
         if delegation.session != self.session {
             return Err(Errno::ESTALE);
         }
-        if delegation.next + NUMBERS_AT_ONCE > ranges::end(self.tree, last, delegation.next) {
+        let end = ranges::end(self.tree, last, delegation.next);
+        if !delegation.is_file() && delegation.next + NUMBERS_AT_ONCE > end {
             return Err(Errno::ENOSPC);
         }
         operation.only_touch();
@@ -260,6 +269,9 @@ impl Writer<'_> {
         (last, delegation): (Ino, Delegation),
         change: impl FnOnce(&mut Self) -> Outcome,
     ) -> Outcome {
+        if delegation.is_file() {
+            return change(self);
+        }
         let shared = swap_next_number(self.tree, delegation.next);
         let outcome = change(self);
         let next = swap_next_number(self.tree, shared);

@@ -169,6 +169,7 @@ impl Rule {
             }
             Operation::Setattr { .. }
             | Operation::Create { .. }
+            | Operation::CreateDelegated { .. }
             | Operation::Mknod { .. }
             | Operation::Tmpfile { .. }
             | Operation::Mkdir { .. }
@@ -474,6 +475,7 @@ impl Admitted {
             | Response::Unnamed(_)
             | Response::Capacity(_)
             | Response::Delegated { .. }
+            | Response::DelegatedFile(_)
             | Response::Granted { .. }
             | Response::Snapshots(_)
             | Response::RetainedTop(_)

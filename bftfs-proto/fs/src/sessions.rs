@@ -5,5 +5,6 @@ pub(crate) mod entitlement;
 pub(crate) mod home;
 pub(crate) mod limbo;
 pub(crate) mod locks;
+pub(crate) mod new_files;
 pub(crate) mod ranges;
 pub(crate) mod records;

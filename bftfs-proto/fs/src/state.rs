@@ -54,6 +54,14 @@ impl Reach {
         }
     }
 
+    /// Whether it can have retained files. No delegated directory has any.
+    pub(crate) const fn has_retention(self) -> bool {
+        match self {
+            Self::Shared => true,
+            Self::Delegated(delegated) => delegated.file_time.is_some(),
+        }
+    }
+
     /// Whether a holder executes the operation, or has done so. A dry run reaches all numbers.
     const fn is_of_holder(self) -> bool {
         match self {
@@ -74,12 +82,14 @@ pub struct Delegated {
     /// The bytes and inodes of the holder's budget that the operation may take, whatever the quota
     /// is.
     pub(crate) room: Option<(u64, u64)>,
+    /// The agreed time, if the replicas execute the log of a file that is delegated by itself.
+    pub(crate) file_time: Option<Time>,
 }
 
 impl Delegated {
     /// These numbers, without a budget.
     pub fn numbers(top: Ino, last: Ino) -> Self {
-        Self { top, last, since: Time::default(), room: None }
+        Self { top, last, since: Time::default(), room: None, file_time: None }
     }
 }
 
@@ -203,9 +213,17 @@ impl Writer<'_> {
         self.removals > 0
     }
 
+    /// The time by which retention goes. A holder chooses that of the inode, but never this.
+    pub(crate) fn agreed_time(&self) -> Time {
+        match self.reach {
+            Reach::Shared => self.now,
+            Reach::Delegated(delegated) => delegated.file_time.unwrap_or(self.now),
+        }
+    }
+
     pub(crate) fn reader(&self) -> Reader<'_> {
         let &Self { who, rule, session, reach, .. } = self;
-        let order = Some((self.client, self.now));
+        let order = Some((self.client, self.agreed_time()));
         Reader {
             tree: self.tree,
             who,

@@ -33,6 +33,7 @@ use std::rc::Rc;
 use std::task::{Context, Waker};
 
 use bftfs_file_client::{FileOutput, HostOutput, Notice, ReadPolicy};
+use bftfs_fs::internals::unmarked_file;
 use bftfs_fs::{Call, Lane, Operation, Response, decode_outcome, nudged_delegation};
 use bftfs_proto::client::{ClientEvent, ClientOutput};
 use bftfs_proto::message::Message;
@@ -154,6 +155,7 @@ impl Programs {
         };
         let mounts = (0..returns::WORKERS).map(worker).chain([plain_mount()]).collect();
         let mut kernel = Kernel::new(rng, mounts, &[], events);
+        kernel.uid = if kernel.rng.bool() { 1000 } else { 0 };
         kernel.troubles.plan_absence(returns::waits(habits), session_nanos, keeps_records);
         let kernel = Rc::new(RefCell::new(kernel));
         let shared = Rc::clone(&kernel);
@@ -280,6 +282,8 @@ impl Programs {
             }
             HostOutput::Client(ClientOutput::Event(ClientEvent::Nudge(about))) => {
                 mounted.recalled.extend(nudged_delegation(about));
+                let file = nudged_delegation(about).and_then(unmarked_file);
+                kernel.cases.extend(file.map(|_| Case::FileRecalled));
                 format!("is notified: {about:?}")
             }
             HostOutput::Client(ClientOutput::Event(ClientEvent::Late(result))) => {

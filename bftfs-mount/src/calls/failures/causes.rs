@@ -72,12 +72,10 @@ impl Failed {
     }
 
     fn refusal(&self, connection: &Connection) -> Option<String> {
-        // No delegated file is retained, and the question would end its delegation.
-        for ino in self
-            .inos
-            .iter()
-            .map(|ino| if connection.files(|files| files.owns(*ino)) { ROOT } else { *ino })
-        {
+        // The question would end a delegation.
+        for ino in self.inos.iter().map(|ino| {
+            if connection.files(|files| files.owns_unretained(*ino)) { ROOT } else { *ino }
+        }) {
             match self.ask(connection, Operation::RetainedTop { ino })? {
                 Err(Errno::EPERM) => {
                     let (uid, gid) = (self.who.uid, self.who.gid);

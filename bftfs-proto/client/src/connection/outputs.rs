@@ -92,12 +92,17 @@ impl Work {
             ),
             // The rescue that follows says more.
             FileOutput::Lost { name, .. } if name.is_empty() => {}
-            FileOutput::Lost { name, changes, cause: Some(cause) } => error!(
+            FileOutput::Lost { name, is_file: true, changes, cause } => error!(
+                "lost {changes} changes of the new file \"{}\": {}. Its writers get EIO",
+                bftfs_config::text::shown(&name),
+                cause.as_deref().unwrap_or("the replicas did not confirm them")
+            ),
+            FileOutput::Lost { name, changes, cause: Some(cause), .. } => error!(
                 "lost {changes} changes in the directory \"{}\", all of one file: {cause}. Its \
                  writers get EIO",
                 bftfs_config::text::shown(&name)
             ),
-            FileOutput::Lost { name, changes, cause: None } => error!(
+            FileOutput::Lost { name, changes, cause: None, .. } => error!(
                 "lost {changes} changes in the directory \"{}\": the replicas did not confirm them \
                  in time, refused them, or gave the directory to others. Programs get EIO only if \
                  they have its files open, or sync them",

@@ -49,6 +49,10 @@ impl WriteBehind {
             Err(Errno::ESTALE) if self.lost.concerns(&mut submission.call.operation) => {
                 Some(Err(Errno::EIO))
             }
+            Ok(Response::Entries { mut entries, end }) => {
+                self.hide_new_files(&mut entries);
+                Some(Ok(Response::Entries { entries, end }))
+            }
             outcome => Some(outcome),
         }
     }
@@ -100,10 +104,12 @@ impl WriteBehind {
     /// The replicas granted a delegation. Returns whether it is kept.
     pub(super) fn hold(&mut self, last: Ino, mut held: Held, asked_at: Mono) -> bool {
         (held.used, held.small_file_bytes) = (self.now, self.settings.small_file_bytes());
-        let is_stray = self.strays.as_mut().is_some_and(|strays| strays.remove(&held.top()));
+        let is_stray = self.strays.as_mut().is_some_and(|strays| strays.remove(&held.number()));
+        // The replicas have then revoked that file, or the answer to its return is on its way.
+        let overlaps = self.held.keys().any(|ino| *ino != last && held.ranges.contains(*ino));
         self.held.insert(last, held);
         let has_room = self.terms.short_at.is_none_or(|short_at| short_at < asked_at);
-        let is_kept = self.may_hold() && has_room && !is_stray;
+        let is_kept = self.may_hold() && has_room && !is_stray && !overlaps;
         if !is_kept {
             self.give_back(last);
         }

@@ -8,11 +8,7 @@
 //!
 //! Appends are numbered. Other operations wait only for earlier ones, so no logger starves them.
 //! They wait only for those of the files that they concern, since a file can be stuck for long.
-//!
-//! Writes at any offset of a new file count as appends here. They first stay in a batch behind the
-//! runs of their queue. That becomes runs when it is due or full, or when something waits for it.
 
-mod batch;
 mod run;
 
 use alloc::boxed::Box;
@@ -20,15 +16,14 @@ use alloc::collections::{BTreeMap, VecDeque};
 use alloc::string::{String, ToString as _};
 use alloc::vec::Vec;
 
-use bftfs_fs::internals::{FILE_BYTES_MAX, FileRange};
+use bftfs_fs::internals::FILE_BYTES_MAX;
 use bftfs_fs::{Attributes, Call, Errno, Ino, Operation, Outcome, ROOT, Response, Time};
 use bftfs_proto::client::{Failure, How};
 use bftfs_proto::types::Mono;
 use bytes::Bytes;
 
-use crate::cache::{AnswerStore, NoCache};
+use crate::cache::AnswerStore;
 
-use self::batch::{Batch, Parts};
 use self::run::Run;
 use super::locks::{locked_file, takes_lock};
 use super::output::FileOutput;
@@ -38,8 +33,6 @@ use super::{Rescue, Submission, WriteBehind, write_bytes_max};
 /// The queues of all files hold what the link carries in a second, within these bounds.
 const QUEUED_BYTES_MIN: u64 = 256 << 10;
 const QUEUED_BYTES_MAX: u64 = 8 << 20;
-/// No batch begins behind so many runs. Each takes a round trip, and a close waits for all.
-const RUNS_AHEAD_MAX: usize = 64;
 /// The pause before a run is routed again that has waited in vain, in nanoseconds.
 const RETRY_NANOS: u64 = 100_000_000;
 /// The tickets of runs begin here, far above those of the session.
@@ -50,22 +43,12 @@ const UNCONFIRMED: &str = "the replicas have not confirmed them";
 #[derive(Debug, Default)]
 pub(crate) struct Appends {
     pub(crate) is_on: bool,
-    /// If writes to new files are batched, how long such a file counts as empty, in nanoseconds.
-    pub(crate) batching: Option<u64>,
-    /// No batch is due before.
-    due: Option<Mono>,
-    /// The ticket of a read that is about to be submitted, and does not wait for a batch.
-    pub(crate) overtaker: Option<u64>,
-    /// A test has injected the fault that zeros are sent for gaps.
-    pub(crate) fills_gaps: bool,
     /// A test has injected the fault that operations do not wait.
     pub(crate) are_overtaken: bool,
     /// Why the request of a run has failed. The session may have to fence it.
     pub(crate) failure: Option<Failure>,
     /// The attributes that runs have really left, until the session takes them.
     pub(crate) written: Vec<Attributes>,
-    /// What the last run has left, with its data if that begins the file. Only with `batching`.
-    pub(crate) last: Option<(Attributes, Option<Vec<u8>>)>,
     last_number: u64,
     /// None is empty.
     queues: BTreeMap<Ino, Queue>,
@@ -90,63 +73,24 @@ struct Queue {
     attributes: Attributes,
     last_number: u64,
     runs: VecDeque<Run>,
-    batch: Option<Batch>,
 }
 
 impl Queue {
     fn writes(&self) -> u64 {
-        let batched = self.batch.as_ref().map_or(0, |batch| batch.parts.all.len().min(2));
-        self.runs.iter().map(|run| 1 + run.joined.len() as u64).sum::<u64>() + batched as u64
+        self.runs.iter().map(|run| 1 + run.joined.len() as u64).sum()
     }
 
     fn rescue(&self, cause: String) -> Rescue {
-        let batched: Vec<_> = self.batch.clone().into_iter().flat_map(Batch::into_runs).collect();
-        let (runs, mut parts) = (self.runs.iter().chain(&batched), Parts::default());
-        runs.clone().flat_map(Run::parts).for_each(|(at, data)| parts.write(at, data));
-        let changes = runs.map(|it| (it.time, it.call(self.attributes.ino))).collect();
-        Rescue::of_appends(self.attributes, changes, parts.all.into_iter().collect(), cause)
+        let changes = self.runs.iter().map(|it| (it.time, it.call(self.attributes.ino))).collect();
+        let parts = self.runs.iter().map(|run| (run.offset, run.data.clone())).collect();
+        Rescue::of_appends(self.attributes, changes, parts, cause)
     }
 }
 
 impl Appends {
-    /// Whether any write may return before the replicas have it.
-    pub(crate) const fn are_early(&self) -> bool {
-        self.is_on || self.batching.is_some()
-    }
-
-    /// When [`WriteBehind::send_batches`] or [`WriteBehind::settle_appends`] has work.
-    pub(super) fn due(&self, now: Mono) -> Option<Mono> {
-        if self.ended.is_empty() { self.due } else { Some(now) }
-    }
-
-    fn batch(&self, ino: Ino) -> Option<&Batch> {
-        self.queues.get(&ino)?.batch.as_ref()
-    }
-
-    pub(crate) fn has_batch(&self, ino: Ino) -> bool {
-        self.batch(ino).is_some()
-    }
-
-    /// The number of a file's batch, if that is all that the replicas lack of it.
-    pub(crate) fn sole_batch(&self, ino: Ino) -> Option<u64> {
-        self.batch(ino).filter(|_| self.first(ino).is_none()).map(|batch| batch.first.number)
-    }
-
-    /// The response to a read, if the batch of its file is enough for that.
-    pub(crate) fn read(
-        &self,
-        now: Mono,
-        range @ (ino, offset, length): FileRange,
-    ) -> Option<Response> {
-        let (batch, end) = (self.batch(ino)?, offset.saturating_add(length.into()));
-        let is_enough = now < batch.blank_until || batch.parts.covering(offset, end).is_some();
-        is_enough.then(|| Response::Data(self.cover(range, Vec::new()).into()))
-    }
-
-    /// Adds the batch of a file to the replicas' answer to a read.
-    pub(crate) fn cover(&self, (ino, offset, length): FileRange, data: Vec<u8>) -> Vec<u8> {
-        let Some(batch) = self.batch(ino) else { return data };
-        batch.parts.cover(offset, offset.saturating_add(length.into()), data)
+    /// Whether [`WriteBehind::settle_appends`] has work.
+    pub(super) fn has_results(&self) -> bool {
+        !self.ended.is_empty()
     }
 
     /// Whether a file has appends that the replicas have not confirmed.
@@ -213,35 +157,13 @@ impl Appends {
         files.iter().all(|ino| self.first(*ino).is_none_or(|first| first.number > *number))
     }
 
-    /// Numbers an append that leaves these attributes.
-    fn extend(&mut self, attributes: Attributes, run: &mut Run) -> &mut Queue {
-        let new = Queue { attributes, last_number: 0, runs: VecDeque::new(), batch: None };
+    /// Adds an append that leaves these attributes. Returns whether it is the first of its queue.
+    fn push(&mut self, attributes: Attributes, mut run: Run) -> bool {
+        let new = Queue { attributes, last_number: 0, runs: VecDeque::new() };
         let queue = self.queues.entry(attributes.ino).or_insert(new);
         self.last_number += 1;
         (queue.attributes, queue.last_number) = (attributes, self.last_number);
         run.number = self.last_number;
-        queue
-    }
-
-    /// Adds a write to the batch of its file, or begins one with these times.
-    fn gather(&mut self, attributes: Attributes, mut run: Run, (due, blank_until): (Mono, Mono)) {
-        let (offset, data, fills) = (run.offset, core::mem::take(&mut run.data), self.fills_gaps);
-        let batch = &mut self.extend(attributes, &mut run).batch;
-        let new = Batch { first: run, parts: Parts::default(), due, blank_until };
-        let parts = &mut batch.get_or_insert(new).parts;
-        let before = parts.bytes;
-        while fills && (1..offset).contains(&parts.end()) {
-            parts.write(parts.end(), &[0]);
-        }
-        parts.write(offset, &data);
-        self.bytes = parts.bytes + self.bytes - before;
-        self.due.get_or_insert(due);
-    }
-
-    /// Returns whether it is the first of its queue.
-    fn push(&mut self, attributes: Attributes, mut run: Run) -> bool {
-        self.extend(attributes, &mut run);
-        let queue = self.queues.get_mut(&attributes.ino).expect("it was just extended");
         if let Some(last) = queue.runs.iter_mut().skip(1).next_back()
             && last.is_continued_by(&run)
         {
@@ -265,61 +187,45 @@ impl Appends {
         true
     }
 
-    fn pop(&mut self, ino: Ino) -> Option<Run> {
-        let queue = self.queues.get_mut(&ino)?;
-        let first = queue.runs.pop_front()?;
-        self.bytes -= first.bytes();
-        if queue.runs.is_empty() && queue.batch.is_none() {
+    fn pop(&mut self, ino: Ino) {
+        let Some(queue) = self.queues.get_mut(&ino) else { return };
+        self.bytes -= queue.runs.pop_front().map_or(0, |first| first.bytes());
+        if queue.runs.is_empty() {
             self.queues.remove(&ino);
         }
-        Some(first)
     }
 }
 
 impl WriteBehind {
     /// Acknowledges a write at the end of a file that was last `seen` so. `None` if it is another
-    /// call or there is no room. With `blank_until`, a write at any offset goes into a [`Batch`].
+    /// call or there is no room.
     pub(crate) fn append(
         &mut self,
         (now, time): (Mono, Time),
         Call { credentials, operation }: &Call,
-        (seen, blank_until): (Attributes, Option<Mono>),
+        seen: Attributes,
         known: &dyn AnswerStore,
     ) -> Option<Response> {
         let &Operation::Write { ino, offset, append, ref data } = operation else { return None };
         // The answer to an open lacks the appends that came after its question.
         let size = self.appends.queues.get(&ino).map_or(seen.size, |queue| queue.attributes.size);
         let offset = if append { size } else { offset };
-        let is_wanted = match blank_until {
-            Some(_) => {
-                self.appends.queues.get(&ino).is_none_or(|it| it.runs.len() < RUNS_AHEAD_MAX)
-            }
-            None => self.appends.is_on && offset == size,
-        };
         let fits = (1..=write_bytes_max(credentials)).contains(&data.len());
-        if !is_wanted || !fits || self.owns(ino) {
+        if offset != size || !fits || self.owns(ino) {
             return None;
         }
-        let (who, joined, scattered) = (credentials.clone(), Vec::new(), Vec::new());
-        let run =
-            Run { number: 0, time, joined, who, offset, append, data: data.to_vec(), scattered };
+        let (who, joined) = (credentials.clone(), Vec::new());
+        let run = Run { number: 0, time, joined, who, offset, append, data: data.to_vec() };
         self.now = now;
         let room = self.pace.window(now).clamp(QUEUED_BYTES_MIN, QUEUED_BYTES_MAX);
         if self.appends.bytes + run.bytes() > room {
-            self.send_batches(Mono(u64::MAX));
             return None;
         }
         let count = u32::try_from(data.len()).ok()?;
         let end = offset.checked_add(count.into()).filter(|end| *end <= FILE_BYTES_MAX)?;
-        let attributes = Attributes { size: size.max(end), mtime: time, ctime: time, ..seen };
+        let attributes = Attributes { size: end, mtime: time, ctime: time, ..seen };
         self.status.local += 1;
-        if blank_until.is_none() || self.appends.batch(ino).is_some_and(|it| !it.has_room_for(&run))
-        {
-            self.send_batch(ino);
-        }
-        if let Some(until) = blank_until {
-            self.appends.gather(attributes, run, (now.after(self.settings.commit_nanos), until));
-        } else if self.appends.push(attributes, run) {
+        if self.appends.push(attributes, run) {
             self.send_run(ino, known);
             self.settle_appends(known);
             self.send_log();
@@ -327,36 +233,8 @@ impl WriteBehind {
         Some(Response::Written { count, attributes })
     }
 
-    /// Makes runs of the batch of a file. If that file is delegated by now, the mount asks whether
-    /// the delegation stands: not every caller has the cache.
-    fn send_batch(&mut self, ino: Ino) {
-        let Some(queue) = self.appends.queues.get_mut(&ino) else { return };
-        let (Some(batch), attributes) = (queue.batch.take(), queue.attributes) else { return };
-        self.appends.bytes -= batch.parts.bytes;
-        if batch
-            .into_runs()
-            .fold(false, |is_first, run| self.appends.push(attributes, run) | is_first)
-        {
-            self.send_run(ino, &NoCache);
-        }
-    }
-
-    /// The same for all that are due by then.
-    pub(super) fn send_batches(&mut self, then: Mono) {
-        if self.appends.due.take_if(|due| *due <= then).is_none() {
-            return;
-        }
-        for ino in self.appends.files() {
-            match self.appends.batch(ino).map(|batch| batch.due).filter(|due| *due > then) {
-                Some(due) => self.appends.due = Some(self.appends.due.unwrap_or(due).min(due)),
-                None => self.send_batch(ino),
-            }
-        }
-    }
-
     /// Has something wait for the present appends to these files. Returns it if there are none.
     pub(super) fn await_appends(&mut self, files: Vec<Ino>, waiting: Waiting) -> Option<Waiting> {
-        files.iter().for_each(|ino| self.send_batch(*ino));
         let awaited = Awaited(files, self.appends.last_number);
         if self.appends.are_over(&awaited) {
             return Some(waiting);
@@ -383,14 +261,13 @@ impl WriteBehind {
     /// Returns a new operation, unless it has to wait for appends.
     pub(crate) fn after_appends(&mut self, mut submission: Submission) -> Option<Submission> {
         let operation = &mut submission.call.operation;
-        if self.appends.are_early()
+        if self.appends.is_on
             && takes_lock(operation)
             && let Some(ino) = locked_file(operation)
         {
             self.appends.locked.entry(ino).or_insert(self.appends.last_number);
         }
-        let overtakes = self.appends.overtaker.take() == Some(submission.ticket);
-        if self.appends.queues.is_empty() || overtakes || self.appends.are_overtaken {
+        if self.appends.queues.is_empty() || self.appends.are_overtaken {
             return Some(submission);
         }
         let files = self.appends.before(operation);
@@ -404,7 +281,7 @@ impl WriteBehind {
     /// The files with unconfirmed appends, and the open ones with a loss that no program can know
     /// of. Each has the number of its losses before that.
     pub(crate) fn unsettled_files(&self, is_open: impl Fn(Ino) -> bool) -> BTreeMap<Ino, u64> {
-        let lost = self.lost.unpublishable(self.appends.are_early()).filter(|ino| is_open(*ino));
+        let lost = self.lost.unpublishable(self.appends.is_on).filter(|ino| is_open(*ino));
         let files = self.appends.files().into_iter().chain(lost);
         files.map(|ino| (ino, self.lost.count_known(ino))).collect()
     }
@@ -435,12 +312,9 @@ impl WriteBehind {
             match result {
                 _ if !self.appends.is_first(ticket, ino) => {}
                 Ok(Ok(response)) => {
-                    let run = self.appends.pop(ino);
+                    self.appends.pop(ino);
                     if let Response::Written { attributes, .. } = response {
                         self.appends.written.push(attributes);
-                        let start = run.filter(|it| it.offset == 0 && it.is_plain());
-                        let last = (attributes, start.map(|it| it.data));
-                        self.appends.last = self.appends.batching.map(|_| last);
                     }
                     self.send_run(ino, known);
                 }
@@ -478,11 +352,11 @@ impl WriteBehind {
     fn lose_appends(&mut self, ino: Ino, cause: String) {
         let Some(queue) = self.appends.queues.remove(&ino) else { return };
         self.appends.bytes -= queue.runs.iter().map(Run::bytes).sum::<u64>();
-        self.appends.bytes -= queue.batch.as_ref().map_or(0, |batch| batch.parts.bytes);
         self.lost.add_files([ino]);
         self.status.lost += queue.writes();
         self.outputs.push_back(FileOutput::Lost {
             name: Bytes::new(),
+            is_file: true,
             changes: queue.writes(),
             cause: None,
         });
@@ -495,8 +369,7 @@ impl WriteBehind {
     /// and so over nothing that others have written meanwhile.
     pub(super) fn lose_all_appends(&mut self, spares_appends: bool) {
         for ino in self.appends.files() {
-            let only_appends =
-                |it: &Queue| it.batch.is_none() && it.runs.iter().all(|it| it.append);
+            let only_appends = |it: &Queue| it.runs.iter().all(|it| it.append);
             if !spares_appends || !self.appends.queues.get(&ino).is_some_and(only_appends) {
                 self.lose_appends(ino, UNCONFIRMED.into());
             }

@@ -24,7 +24,10 @@ fn changed(operation: &mut Operation) -> Vec<Ino> {
 }
 
 /// See [`Entry::files`].
-fn ordered_with(held: &Held, operation: &mut Operation) -> Vec<Ino> {
+fn ordered_with(held: &Held, operation: &mut Operation, waits: bool) -> Vec<Ino> {
+    if !waits && held.file.is_none() {
+        return Vec::new();
+    }
     let mut files = affected_files(held.tree(), operation);
     if is_durable(operation) && operation.resendable_file().is_none() {
         files.push(NUMBERS);
@@ -59,7 +62,7 @@ impl WriteBehind {
             return self.leave_to_replicas(last, submission);
         }
         let waits = !self.settings.write_behind;
-        let mut files = if waits { ordered_with(held, &mut call.operation) } else { Vec::new() };
+        let mut files = ordered_with(held, &mut call.operation, waits);
         let Some((lane, is_carried)) = self.find_room(&mut submission, &files, bytes) else {
             return self.block(submission);
         };
@@ -130,7 +133,14 @@ impl WriteBehind {
         self.terms.clock.used(entry.time);
         self.credit.changed();
         self.credit.used(entry.bytes as u64);
+        let file = self.held.get_mut(&entry.last).and_then(|held| held.file.as_mut());
+        let (last, now, operation) = (entry.last, self.now, &entry.call.operation);
+        let ends = file.as_ref().is_some_and(|file| file.is_ended_by(operation));
+        file.filter(|_| entry.is_durable).into_iter().for_each(|it| it.note_change(operation, now));
         self.log.push(lane, entry, self.now);
+        if ends {
+            self.give_back(last);
+        }
         self.make_room();
         prefix
     }
@@ -161,6 +171,9 @@ impl WriteBehind {
     /// link never is, except for a run of appends, which was acknowledged before.
     fn returns_early(&self, held: &Held, submission: &Submission, is_carried: bool) -> bool {
         let operation = &submission.call.operation;
+        if held.file.as_ref().is_some_and(|file| file.is_ended_by(operation)) {
+            return false;
+        }
         // After a loss, calls by such a name would not wait for what is sent again.
         let is_inside = operation.resendable_file().is_some_and(|it| !held.is_named_outside(it));
         let may = self.settings.write_behind

@@ -197,6 +197,7 @@ impl WriteBehind {
             && let Some(last) = self.home_of(ino)
             && !self.custodies.all.values().any(|custody| custody.covers(ino))
             && let Some(held) = self.held.get_mut(&last).filter(|held| !held.is_returning)
+            && held.file.is_none()
         {
             held.locks_to_custody -= 1;
             if held.locks_to_custody == 0 {

@@ -57,7 +57,7 @@ impl WriteBehind {
     /// Gives up everything that the replicas have not confirmed, before the mount ends.
     pub(crate) fn abandon(&mut self, now: Mono, known: &dyn AnswerStore) {
         (self.now, self.settings.delegates, self.appends.is_on) = (now, false, false);
-        self.appends.batching = None;
+        self.async_write = false;
         self.lose_all_appends(false);
         self.end_delegations(Ending::Void("the mount or its cluster has ended"), known);
         self.settle_appends(known);

@@ -9,7 +9,7 @@ use core::ops::Range;
 use bftfs_fs::internals::{
     BLOCK_BYTES, DelegatedRecord, Ranges, TURN_NANOS, continuation, decode_records,
 };
-use bftfs_fs::{Errno, Ino, Operation, Response};
+use bftfs_fs::{Errno, Ino, Operation, ROOT, Response};
 use bftfs_proto::client::{Failure, How};
 use bftfs_proto::types::Mono;
 use bytes::Bytes;
@@ -96,9 +96,13 @@ impl Wish {
 impl WriteBehind {
     /// A change of this file is sent to the replicas.
     pub(super) fn wish(&mut self, ino: Ino) {
+        if ino == ROOT {
+            return;
+        }
         self.credit.changed();
         // A refused operation may need the directory itself.
-        if self.may_hold()
+        if self.settings.delegates
+            && self.may_hold()
             && self.knocks.is_empty()
             && self.credit.is_even()
             && self.refused.get(&ino) != Some(&true)
@@ -144,6 +148,7 @@ impl WriteBehind {
             Request::Proof(of) | Request::Copy(of) | Request::Blocks(of, ..) => *of == last,
             Request::Pass(_)
             | Request::Mkdir(..)
+            | Request::Create(..)
             | Request::Search(..)
             | Request::Outside(..)
             | Request::Grant
@@ -169,7 +174,7 @@ impl WriteBehind {
         }
     }
 
-    /// A retained file is never delegated. A program that keeps appending to one would use up the
+    /// No retained directory is delegated. A program that keeps appending there would use up the
     /// requests, and keep other directories from being asked for.
     fn ask_if_retained(&mut self) {
         self.wish.refused(self.now);

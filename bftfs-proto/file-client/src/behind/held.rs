@@ -9,11 +9,12 @@ use core::ops::Range;
 use bftfs_fs::internals::{
     Admitted, BLOCK_BYTES, Circumstances, Delegated, DelegatedRecord, Dentry, FileLocks, Inode,
     NUMBERS_AT_ONCE, REMOVED_BLOCKS_MAX, Ranges, Reach, SUPERBLOCK_KEY, Slot, Superblock,
-    continuation, execute, execute_within, layout, new_top, query, ranges, swap_next_number, table,
+    continuation, execute, execute_within, layout, marked_file, new_top, query, ranges,
+    swap_next_number, table,
 };
 use bftfs_fs::{
-    Allocation, Attributes, COPY_BYTES_MAX, Call, Errno, FileSystem, FileType, Ino, Operation,
-    Outcome, READ_BYTES_MAX, ROOT, Rule, Time,
+    Allocation, Attributes, COPY_BYTES_MAX, Call, Errno, FileGrant, FileSystem, FileType, Ino,
+    Operation, Outcome, READ_BYTES_MAX, ROOT, Rule, Time,
 };
 use bftfs_proto::level::Feature;
 use bftfs_proto::service::{Context, Service};
@@ -24,6 +25,7 @@ use bytes::Bytes;
 use super::Submission;
 use super::absent::{ALL, Absent};
 use super::custody::CALLS;
+use super::new_files::NewFile;
 use super::recency::{Recency, Usage};
 
 /// There is only one session here.
@@ -68,6 +70,8 @@ pub(super) enum Missing {
 pub(super) struct Held {
     /// The numbers of its files.
     pub(super) ranges: Ranges,
+    /// It is that of one new file.
+    pub(super) file: Option<NewFile>,
     /// The directory that has it, and its name there.
     name: (Ino, Bytes),
     /// The rule under which it was granted.
@@ -121,6 +125,18 @@ impl Held {
         held
     }
 
+    /// A new file.
+    pub(super) fn of_file(grant: &FileGrant, name: (Ino, Bytes), now: Mono) -> Self {
+        let Attributes { ino, ctime, .. } = grant.attributes;
+        // It takes numbers only for forks, which need not be those of the replicas.
+        let (ranges, next) = (Ranges(Vec::from([(ino, ino)])), ino.0 + 1);
+        let mut held = Self::again(ranges, next, name, grant.rule.clone());
+        grant.store(&mut held.tree, (held.name.0, &held.name.1));
+        (held.is_incomplete, held.stood_at) = (false, ctime);
+        held.file = Some(NewFile::new(grant, now));
+        held
+    }
+
     /// An existing directory. Its records must be copied.
     pub(super) fn again(ranges: Ranges, next: u64, name: (Ino, Bytes), rule: Rule) -> Self {
         let mut tree = Tree::new();
@@ -132,6 +148,7 @@ impl Held {
         ranges.store(&mut tree);
         Self {
             ranges,
+            file: None,
             name,
             rule,
             tree,
@@ -361,6 +378,16 @@ impl Held {
         self.ranges.top()
     }
 
+    /// The number by which it is recalled and returned.
+    pub(super) fn number(&self) -> Ino {
+        if self.file.is_some() { marked_file(self.top()) } else { self.top() }
+    }
+
+    /// The directory of a file that is delegated by itself.
+    pub(super) fn directory_of_file(&self) -> Option<Ino> {
+        self.file.as_ref().map(|_| self.name.0)
+    }
+
     pub(super) fn name(&self) -> &Bytes {
         &self.name.1
     }
@@ -431,7 +458,7 @@ impl Held {
         until: u64,
     ) -> Executed {
         let next = Superblock::of(&self.tree).next_number;
-        if next + NUMBERS_AT_ONCE > ranges::end(&self.tree, last, next) {
+        if self.file.is_none() && next + NUMBERS_AT_ONCE > ranges::end(&self.tree, last, next) {
             return Executed::failed(Errno::EBUSY);
         }
         let circumstances = circumstances(time);
@@ -461,6 +488,7 @@ impl Held {
             layout::store(&mut self.tree, SUPERBLOCK_KEY, &superblock);
         }
         self.weigh();
-        Executed { outcome, charge, steps, made: next..superblock.next_number }
+        let end = if self.file.is_some() { next } else { superblock.next_number };
+        Executed { outcome, charge, steps, made: next..end }
     }
 }

@@ -70,7 +70,7 @@ pub(super) struct Entry {
     /// The files and directories that it changed or made.
     pub(super) changed: Vec<Ino>,
     /// The files whose other changes it neither overtakes nor is overtaken by, perhaps with
-    /// [`NUMBERS`]. Empty with [`BehindSettings::write_behind`].
+    /// [`NUMBERS`]. Empty in a directory with [`BehindSettings::write_behind`].
     pub(super) files: Vec<Ino>,
     /// The numbers that it gave to new files.
     pub(super) made: Range<u64>,
@@ -109,7 +109,7 @@ pub(super) struct Log {
     /// The position of the next change.
     end: u64,
     places: BTreeMap<Ino, Place>,
-    /// Whether the replicas know lanes, if they have said so.
+    /// Whether the replicas know lanes, and so delegate new files, if they have said so.
     pub(super) has_lanes: Option<bool>,
     pub(super) rewrites: Rewrites,
 }

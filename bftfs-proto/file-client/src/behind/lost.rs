@@ -208,9 +208,9 @@ impl WriteBehind {
     fn report(&mut self, Loss { changes, changed, rescue, .. }: Loss, cause: Option<String>) {
         self.lost.add_files(changed);
         self.status.lost += changes;
-        let name = rescue.directory().0.clone();
-        self.outputs
-            .extend([FileOutput::Lost { name, changes, cause }, FileOutput::Rescue(rescue)]);
+        let (name, is_file) = (rescue.directory().0.clone(), rescue.is_of_new_file());
+        self.outputs.push_back(FileOutput::Lost { name, is_file, changes, cause });
+        self.outputs.push_back(FileOutput::Rescue(rescue));
     }
 
     /// Ends the changes that were neither executed nor sent, if they concern one of these files.

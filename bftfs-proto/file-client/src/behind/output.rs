@@ -37,8 +37,10 @@ pub enum FileOutput {
     /// Acknowledged changes were lost: the replicas refused them, or had reclaimed the delegation.
     /// Changes also count as lost if the answer is lost that would have told.
     Lost {
-        /// The name of the delegated directory. Empty for appends to an undelegated file.
+        /// The name of what was delegated. Empty for appends to an undelegated file.
         name: Bytes,
+        /// Whether that is a file, not a directory.
+        is_file: bool,
         /// How many.
         changes: u64,
         /// Why, if they are the writes and attributes of one file that could not be sent again.

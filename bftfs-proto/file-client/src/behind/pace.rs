@@ -79,12 +79,12 @@ impl WriteBehind {
     /// Whether an operation with these bulk bytes may be sent now. A log would queue behind all
     /// large operations under way, and the replicas do not wait for a holder without end.
     pub(super) fn is_in_turn(&self, bytes: u64) -> bool {
-        bytes == 0 || !self.settings.delegates || self.large.is_empty() && self.may_pass(bytes)
+        bytes == 0 || !self.asks_for_delegations() || self.large.is_empty() && self.may_pass(bytes)
     }
 
     fn may_pass(&self, bytes: u64) -> bool {
         // What is under way may be parked. A mount that leaves has no time to wait for that.
-        let has_sent_last_log = !self.settings.delegates && self.log.is_empty();
+        let has_sent_last_log = !self.asks_for_delegations() && self.log.is_empty();
         has_sent_last_log || !self.pace.is_passing() || self.pace.carries(self.now, bytes)
     }
 
@@ -110,7 +110,8 @@ impl WriteBehind {
             | Request::Budget
             | Request::Custody(_)
             | Request::Knock
-            | Request::Mkdir(..) => (0, true),
+            | Request::Mkdir(..)
+            | Request::Create(..) => (0, true),
             Request::Pass(passed) => (passed.bulk_bytes(), !passed.how.is_read()),
             Request::Search(..)
             | Request::Outside(..)

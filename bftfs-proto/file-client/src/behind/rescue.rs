@@ -12,12 +12,13 @@ use bytes::Bytes;
 use super::held::Held;
 use super::log::Entry;
 
-/// The changes in one delegated directory that never reached the replicas, and its files as
+/// The changes in one delegation that never reached the replicas, and its files as
 /// programs on this mount last saw them. Or the lost appends to one undelegated file.
 #[derive(Debug)]
 pub struct Rescue {
     name: Bytes,
     top: Ino,
+    is_of_new_file: bool,
     changes: Vec<(Time, Call)>,
     /// The files that they changed, if the mount had all their contents.
     files: BTreeMap<Ino, File>,
@@ -68,6 +69,7 @@ impl Rescue {
         Self {
             name: held.name().clone(),
             top: held.top(),
+            is_of_new_file: held.file.is_some(),
             changes: lost.iter().map(|entry| (entry.time.into(), entry.call.clone())).collect(),
             files: changed.iter().filter_map(copy).collect(),
             partial: partial.iter().filter_map(copy).collect(),
@@ -85,6 +87,7 @@ impl Rescue {
         Self {
             name: Bytes::new(),
             top: attributes.ino,
+            is_of_new_file: false,
             changes,
             files: BTreeMap::new(),
             partial: BTreeMap::from([(attributes.ino, File { attributes, blocks })]),
@@ -105,6 +108,12 @@ impl Rescue {
         (&self.name, self.top)
     }
 
+    /// Whether a new file was delegated by itself. [`Self::directory`] is then that file.
+    #[must_use]
+    pub const fn is_of_new_file(&self) -> bool {
+        self.is_of_new_file
+    }
+
     /// The lost changes in their order, with their times.
     pub fn changes(&self) -> impl Iterator<Item = (Time, Call)> {
         self.changes.iter().cloned()
@@ -117,7 +126,7 @@ impl Rescue {
         if self.cause.is_some() {
             return None;
         }
-        let mut path = Vec::new();
+        let mut path = Vec::from_iter(self.is_of_new_file.then(|| self.name.clone()));
         while ino != self.top {
             let (directory, name) =
                 self.names.get(&ino).filter(|_| path.len() < self.names.len())?;

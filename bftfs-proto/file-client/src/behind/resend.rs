@@ -130,7 +130,7 @@ impl Resends {
     }
 
     /// The files of an operation that has to wait: it uses a former delegation with such changes,
-    /// or locks, which may protect them.
+    /// the directory of such a file, or locks, which may protect them.
     pub(super) fn hold_up(&self, operation: &mut Operation) -> Option<Vec<Ino>> {
         // Unlinked files are kept only for a time.
         if self.is_empty() || matches!(operation, Operation::Hold { .. }) {
@@ -138,7 +138,10 @@ impl Resends {
         }
         let files = operation.files()?;
         let mut all = self.queues.values().map(|queue| &self.held[&queue.last]);
-        let uses = all.any(|held| files.iter().any(|ino| held.ranges.contains(*ino)));
+        let uses = all.any(|held| {
+            let is_near = |ino| held.ranges.contains(ino) || held.directory_of_file() == Some(ino);
+            files.iter().copied().any(is_near)
+        });
         (uses || is_of_locks(operation)).then(|| {
             self.held.values().flat_map(|held| affected_files(held.tree(), operation)).collect()
         })

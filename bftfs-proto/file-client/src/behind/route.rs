@@ -9,7 +9,7 @@ use core::ops::ControlFlow::{Break, Continue};
 
 use bftfs_fs::internals::{encode_call, holds};
 use bftfs_fs::{
-    Call, Credentials, Errno, Ino, Operation, Outcome, ROOT, Response, access, decode_outcome,
+    Call, Credentials, Errno, Ino, Operation, Outcome, Response, access, decode_outcome,
 };
 use bftfs_proto::client::How;
 use bytes::Bytes;
@@ -18,7 +18,7 @@ use crate::cache::AnswerStore;
 
 use super::absent::ALL;
 use super::credit::FILE_BYTES_MAX;
-use super::held::Missing;
+use super::held::{Held, Missing};
 use super::locks::{is_of_locks, locked_file, with_class};
 use super::waits::Waiting;
 use super::{Request, Submission, WriteBehind};
@@ -101,7 +101,8 @@ impl WriteBehind {
     ) -> Option<Outcome> {
         let held = self.held.get_mut(&last)?;
         let stands = || known.lookup(&holds(held.top())).is_some_and(|answer| is_done(&answer));
-        if held.is_returning || held.is_incomplete() || !stands() {
+        let is_trusted = self.async_write && held.file.is_some();
+        if held.is_returning || held.is_incomplete() || !is_trusted && !stands() {
             return self.wait_for_return(last, submission);
         }
         self.execute(last, submission)
@@ -125,7 +126,8 @@ impl WriteBehind {
         last: Ino,
         submission: Submission,
     ) -> Option<Outcome> {
-        if self.held.get(&last)?.changes < WORTHWHILE_CHANGES {
+        let held = self.held.get(&last)?;
+        if held.file.is_none() && held.changes < WORTHWHILE_CHANGES {
             self.wish.refused(self.now);
         }
         self.give_back(last);
@@ -226,14 +228,22 @@ impl WriteBehind {
         if changed.is_none() && *operation != Operation::Statfs {
             return Route::Replicas(submission);
         }
+        self.pass_change(submission, changed);
+        Route::Taken(None)
+    }
+
+    /// Sends on an ordered operation on the file `changed`, or else a statfs.
+    pub(super) fn pass_change(&mut self, submission: Submission, changed: Option<Ino>) {
+        // Its file would keep the directory from being delegated. It counts when it is returned.
+        let counts = !self.asks_for_file(&submission);
+        let operation = &submission.call.operation;
         if self.settings.write_behind || changed.is_none() || is_of_locks(operation) {
             self.pass_after_log(submission);
         } else {
             self.pass(submission);
         }
         // The replicas order this change before they delegate its file.
-        changed.filter(|ino| *ino != ROOT).into_iter().for_each(|ino| self.wish(ino));
-        Route::Taken(None)
+        changed.filter(|_| counts).into_iter().for_each(|ino| self.wish(ino));
     }
 
     /// Asks the replicas the question of a [`Route::Search`].
@@ -241,16 +251,18 @@ impl WriteBehind {
         self.send(Request::Search(submission, last), question.encode(), How::Read);
     }
 
-    /// The delegation whose directory an operation looks up, removes or moves by its name.
+    /// The delegation whose directory an operation looks up, removes or moves by its name, or
+    /// whose one file it names in any way.
     pub(super) fn named_by(&self, operation: &Operation) -> Option<Ino> {
-        let (Operation::Lookup { parent, name }
-        | Operation::Rmdir { parent, name, .. }
-        | Operation::Rename { parent, name, .. }) = operation
-        else {
-            return None;
+        let uses_directory = matches!(
+            operation,
+            Operation::Lookup { .. } | Operation::Rmdir { .. } | Operation::Rename { .. }
+        );
+        let is_named = |held: &Held| {
+            let count = if held.file.is_some() { 2 } else { uses_directory.into() };
+            operation.names().take(count).any(|(parent, name)| held.is_named(parent, name))
         };
-        let mut all = self.held.iter();
-        all.find(|(_, held)| held.is_named(*parent, name)).map(|(last, _)| *last)
+        self.held.iter().find(|(_, held)| is_named(held)).map(|(last, _)| *last)
     }
 
     pub(super) fn pass_after_log(&mut self, submission: Submission) {
@@ -270,7 +282,7 @@ impl WriteBehind {
         }
     }
 
-    /// A new directory may become a delegation, and a lock ends none.
+    /// A new directory or file may become a delegation, and a lock ends none.
     pub(super) fn pass_now(&mut self, mut submission: Submission) {
         let (Call { credentials, operation }, mut how) = (&submission.call, submission.how);
         let is_ordered = how == How::Ordered;
@@ -283,13 +295,22 @@ impl WriteBehind {
             let encoded = encode_call(credentials, &operation);
             return self.send(Request::Mkdir(submission, parent, name), encoded, how);
         }
+        if let Operation::Create { parent, ref name, mode, exclusive, mask, truncate } = *operation
+            && self.asks_for_file(&submission)
+        {
+            let (own, name) = (name.clone(), name.clone());
+            let asking =
+                Operation::CreateDelegated { parent, name, mode, exclusive, mask, truncate };
+            let encoded = encode_call(credentials, &asking);
+            return self.send(Request::Create(submission, parent, own), encoded, how);
+        }
         let is_mark = matches!(operation, Operation::DoubtLocks { .. });
         if is_ordered && (is_mark || is_of_locks(operation)) {
             // It would be refused before the return of a custody.
             self.send_custodies();
             how = How::Fenced;
         }
-        let may_hold = self.terms.has_budget() && (is_ordered || self.settings.delegates);
+        let may_hold = self.terms.has_budget() && (is_ordered || self.asks_for_delegations());
         let other_form = with_class(operation).filter(|_| may_hold);
         let encoded = match other_form {
             Some(operation) => encode_call(credentials, &operation),

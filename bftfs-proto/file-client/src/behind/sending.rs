@@ -2,7 +2,7 @@
 
 use alloc::vec::Vec;
 
-use bftfs_fs::internals::DELEGATIONS_MAX;
+use bftfs_fs::internals::{DELEGATIONS_MAX, unmarked_file};
 use bftfs_fs::{Errno, Ino, Lane, Response, Time};
 use bftfs_proto::client::{Failure, How};
 use bytes::Bytes;
@@ -32,10 +32,11 @@ impl WriteBehind {
             let (held, strays) = (&self.held, self.strays.iter().flatten().copied());
             let returned = |position| {
                 let done = held.values().filter(|held| held.is_returning && held.until <= position);
-                done.map(Held::top).chain(strays).take(DELEGATIONS_MAX as usize).collect()
+                done.map(Held::number).chain(strays).take(DELEGATIONS_MAX as usize).collect()
             };
             // Programs may know numbers of files in a stray that the replicas never saw.
-            let has_losses = |top| home_of(held, top).is_none() && self.terms.has_budget();
+            let is_stray = |top| unmarked_file(top).is_none() && home_of(held, top).is_none();
+            let has_losses = |top| is_stray(top) && self.terms.has_budget();
             let number = |top: Ino| Ino(top.0 + u64::from(has_losses(top)));
             let (sent, operation) = self.log.send((lane, &self.settings), returned, number);
             self.send(Request::Log(sent), operation, How::Ordered);
@@ -75,7 +76,7 @@ impl WriteBehind {
         known: &dyn AnswerStore,
     ) {
         // A mount that leaves does not insist on returns: the end of its session brings them.
-        let insists = self.settings.delegates || !self.log.is_empty();
+        let insists = self.asks_for_delegations() || !self.log.is_empty();
         if insists && matches!(result, Err(Failure::Deadline | Failure::ResultLost)) {
             return self.log.lane_mut(sent.lane).unanswered(sent);
         }
@@ -115,8 +116,10 @@ impl WriteBehind {
         }
         for entry in self.log.confirm(sent, accepted, self.now) {
             self.pace.moved = self.now;
-            if let Some((held, time)) = self.held.get_mut(&entry.last).zip(time) {
-                held.stood_at = held.stood_at.max(time);
+            let Some(held) = self.held.get_mut(&entry.last) else { continue };
+            held.stood_at = held.stood_at.max(time.unwrap_or_default());
+            if let Some(file) = held.file.as_mut().filter(|_| entry.awaited_by.is_some()) {
+                file.active = self.now;
             }
         }
         self.settle(known);
@@ -155,9 +158,11 @@ impl WriteBehind {
             let held = self.held.get(last);
             held.is_some_and(|held| held.is_returning && held.until <= self.log.first())
         };
-        let held = self.home_of(top).filter(is_done).and_then(|last| self.held.remove(&last));
-        let waiting = held.into_iter().flat_map(|held| held.waiting);
-        waiting.for_each(|submission| self.again(submission, known));
+        let last = unmarked_file(top).or_else(|| self.home_of(top)).filter(is_done);
+        let Some(held) = last.and_then(|last| self.held.remove(&last)) else { return };
+        let directory = held.directory_of_file();
+        held.waiting.into_iter().for_each(|submission| self.again(submission, known));
+        directory.into_iter().for_each(|directory| self.wish(directory));
     }
 
     pub(super) fn give_back(&mut self, last: Ino) {
@@ -176,7 +181,7 @@ impl WriteBehind {
     /// not used for the longest time, if that is at least `idle` nanoseconds.
     pub(super) fn make_way(&mut self, idle: u64) {
         let (most, spare) = (DELEGATIONS_MAX as usize, DELEGATIONS_MAX as usize / 8);
-        let kept = self.held.iter().filter(|(_, held)| !held.is_returning);
+        let kept = self.held.iter().filter(|(_, held)| !held.is_returning && held.file.is_none());
         if kept.clone().count() <= most - spare {
             return;
         }

@@ -70,11 +70,15 @@ impl Clock {
 }
 
 impl WriteBehind {
-    /// Whether to keep a delegation. Logs that were given up must be refused before: a new
-    /// delegation would accept them, or end with them.
+    /// Whether to keep a delegation.
     pub(super) fn may_hold(&self) -> bool {
-        let is_clear = !self.terms.is_barred && !self.log.has_stale() && self.resends.is_empty();
-        self.settings.delegates && self.terms.has_budget() && is_clear
+        self.asks_for_delegations() && self.terms.has_budget() && self.is_clear()
+    }
+
+    /// Whether the logs that were given up have been refused. A new delegation would accept them,
+    /// or end with them.
+    pub(super) fn is_clear(&self) -> bool {
+        !self.terms.is_barred && !self.log.has_stale() && self.resends.is_empty()
     }
 
     /// The bytes of the budget that the next change may take.
@@ -86,7 +90,7 @@ impl WriteBehind {
     /// Asks for the terms if the last answer is old.
     pub(super) fn renew_terms(&mut self) {
         let is_old = self.terms.asked.is_none_or(|asked| asked.after(TERMS_NANOS) <= self.now);
-        if self.settings.delegates && is_old {
+        if self.asks_for_delegations() && is_old {
             self.ask_for_terms();
         }
     }

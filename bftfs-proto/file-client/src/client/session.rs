@@ -8,7 +8,7 @@
 //! | the release of orphans | `releases.rs` |
 //! | renewal, and files that other clients unlink | `renewal.rs` |
 //! | writes, fsync and write-back errors | `writes.rs` |
-//! | appends, and writes to new files, that return at once | `appends.rs` |
+//! | appends that return at once | `appends.rs` |
 //! | locks | `locks.rs` |
 //! | paths through directories that change | `paths.rs` |
 //! | atime updates | `atime.rs` |
@@ -95,8 +95,6 @@ enum Pending {
     Close(Ino, bool),
     /// The close of a descriptor waits for the log.
     Logged(OpenId),
-    /// Whether this new file is retained, or those of this directory.
-    Retention(Ino),
     /// Its answer does not matter.
     Nothing,
 }
@@ -321,7 +319,6 @@ impl<'a> Step<'a> {
             Some(Pending::Flush(open)) => self.flushed(ticket, open, answer),
             Some(Pending::Logged(open)) => self.closed(ticket, open, answer),
             Some(Pending::Close(ino, is_sought)) => self.resume_close(ino, is_sought),
-            Some(Pending::Retention(ino)) => self.learn_retention(ino, &answer),
             Some(Pending::Nothing) => {}
         }
     }

@@ -148,6 +148,7 @@ impl Reference {
             | Operation::ReportDisk { .. }
             | Operation::ReportLevel { .. }
             | Operation::MkdirDelegated { .. }
+            | Operation::CreateDelegated { .. }
             | Operation::Log { .. }
             | Operation::LaneLog { .. }
             | Operation::IfUnchanged { .. }

@@ -8,8 +8,8 @@ use bftfs_proto::types::{ClientId, SessionId, Wall};
 
 use super::view::{View, decoded};
 use super::{Tables, record};
-use crate::attributes::{Ino, Time};
-use crate::layout::{self, HOLDERS_KEY, Inode, OLD_NUMBERS_KEY, ROOM_KEY, table};
+use crate::attributes::{FileType, Ino, Time};
+use crate::layout::{self, FILES_WANTED_KEY, HOLDERS_KEY, Inode, OLD_NUMBERS_KEY, ROOM_KEY, table};
 use crate::operation::Rule;
 use crate::sessions::home::Home;
 use crate::sessions::ranges::Ranges;
@@ -20,7 +20,7 @@ impl Tables {
             self.holders_count = Some(record(bytes)?);
         } else if key == OLD_NUMBERS_KEY {
             self.old_numbers = record(bytes)?;
-        } else if key == ROOM_KEY {
+        } else if key == ROOM_KEY || key == FILES_WANTED_KEY {
             record::<Wall>(bytes)?;
         } else if let ([table::HOLDER, .., 0], Some(holder)) = (key, key.get(..9))
             && key.len() == 10
@@ -60,8 +60,8 @@ impl Tables {
 
     /// Returns the last number of all ranges.
     fn check_ranges(&mut self, view: &View<'_>) -> Ino {
-        let held = self.delegations.iter().map(|(last, held)| (held.top, *last, held.next));
-        let held: Vec<_> = held.collect();
+        let held = self.delegations.iter().filter(|(_, held)| !held.is_file());
+        let held: Vec<_> = held.map(|(last, held)| (held.top, *last, held.next)).collect();
         let mut others: Vec<_> = held.iter().map(|&(top, last, _)| (top, last)).collect();
         let homes = || view.records::<Home>(table::HOME).map(|(last, it)| (it.top, last, it.next));
         let mut later: BTreeMap<_, _> =
@@ -97,12 +97,27 @@ impl Tables {
         })
     }
 
+    /// A file that is delegated by itself has one name, and is in no other delegation.
+    fn check_delegated_files(&mut self, view: &View<'_>) {
+        let (files, directories): (Vec<_>, Vec<_>) =
+            self.delegations.clone().into_iter().partition(|(_, held)| held.is_file());
+        for (ino, file) in files {
+            let later = self.later.range(ino..).next().filter(|(_, later)| later.first <= ino);
+            let in_first = later.map_or(ino, |(_, later)| later.top);
+            let is_sound = file.top == ino
+                && view.inode(ino).is_some_and(|it| it.kind == FileType::Regular && it.nlink == 1)
+                && !directories.iter().any(|(last, it)| (it.top..=*last).contains(&in_first));
+            self.require(is_sound, || format!("file {ino} cannot be delegated by itself"));
+        }
+    }
+
     /// Ranges of numbers do not overlap, and sessions count theirs.
     pub(super) fn check_delegations(&mut self, view: &View<'_>) {
         let mut counts: BTreeMap<SessionId, u32> = BTreeMap::new();
         for delegation in self.delegations.values() {
             *counts.entry(delegation.session).or_default() += 1;
         }
+        self.check_delegated_files(view);
         let below = self.check_ranges(view);
         let gone = view.owners(table::INTACT).filter(|top| view.inode(*top).is_none()).count();
         self.require(gone == 0, || format!("{gone} homes are intact but have no directory"));

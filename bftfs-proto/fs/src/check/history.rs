@@ -4,6 +4,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::vec::Vec;
 
+use bftfs_proto::types::ClientId;
 use bftfs_state::TreeEntry;
 
 use super::view::{View, decoded};
@@ -49,6 +50,7 @@ pub(super) fn read_making(key: &[u8], entry: TreeEntry<'_>) -> Option<()> {
         [] => decoded::<Making>(entry).map(drop),
         [0] => entry.is_empty().then_some(()),
         [1] => decoded::<u64>(entry).map(drop),
+        [2] => decoded::<(ClientId, u64)>(entry).map(drop),
         _ => None,
     }
 }
@@ -172,7 +174,7 @@ impl Tables {
         }
     }
 
-    /// Exactly the tops and the files below them are retained, and none can be delegated.
+    /// Exactly the tops and the files below them are retained, and none lies in a home.
     fn check_retention(&mut self, view: &View<'_>, tops: &BTreeMap<Ino, RetainedDirectory>) {
         if tops.is_empty() && view.owners(table::RETAINED).next().is_none() {
             return;
@@ -188,7 +190,8 @@ impl Tables {
         self.require(are_tops, || "a retained directory is not retained itself".into());
         for (ino, Retained { top, .. }) in view.records(table::RETAINED) {
             let home = view.first_from::<Home>(table::HOME, ino).map(|home| home.top);
-            let held = self.delegations.range(ino..).next().map(|(_, held)| held.top);
+            let held = self.delegations.range(ino..).find(|(_, held)| !held.is_file());
+            let held = held.map(|(_, held)| held.top);
             let later = self.later.range(ino..).next().map(|(_, later)| later.first);
             let is_sound = ino != ROOT
                 && ino.0 >= self.old_numbers

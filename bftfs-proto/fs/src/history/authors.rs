@@ -88,7 +88,7 @@ impl Reader<'_> {
 
 impl Writer<'_> {
     fn new_run(&self, start: u64, is_made: bool) -> AuthorRun {
-        let (client, uid, time) = (self.client, self.who.uid, self.now);
+        let (client, uid, time) = (self.client, self.who.uid, self.agreed_time());
         let key = self.reader().registered_key(client);
         AuthorRun { start, end: start, is_made, client, key, uid, time }
     }
@@ -125,7 +125,7 @@ impl Writer<'_> {
 
     /// As [`Self::note_made`], if this client has a grace. A link and an unlink are a rename then.
     pub(crate) fn remake_in_grace(&mut self, ino: Ino) {
-        if self.reach.is_shared() && self.reader().is_in_grace(ino) {
+        if self.reach.has_retention() && self.reader().is_in_grace(ino) {
             self.note_made(ino);
         }
     }

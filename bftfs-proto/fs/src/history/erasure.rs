@@ -25,6 +25,7 @@ use crate::files::xattr::{SECURITY, TRUSTED, USER};
 use crate::layout::{self, Dentry, Garbage, Inode, Slot, table};
 use crate::objects;
 use crate::operation::{Operation, Outcome, RELEASES_MAX, Response};
+use crate::sessions::delegation::of_file;
 use crate::state::{Reader, Writer};
 
 /// An erased file, for as long as a snapshot or a mount has it.
@@ -136,6 +137,7 @@ impl Writer<'_> {
             _ => permit(!live.is_some_and(|it| reader.is_surely_held(it.ino, top)))?,
         }
         permit(!reader.lies_in_hold(parent, top))?;
+        self.await_files(Some(top))?;
         // The programs of release 0.5.0 cannot read a log that has a new kind of change.
         let ino = live.map_or(keys::NO_FILE, |dentry| dentry.ino);
         let logged = HistoryChange::Erase { path: shortened(path), ino };
@@ -236,6 +238,8 @@ impl Writer<'_> {
         let (unlinked, changed) =
             (Unlinked::of(self.tree, ino), names::changed(self.tree, (ino, &inode)));
         if scope.is_later(names::made(self.tree, (ino, &inode), until), now)
+            // The approval has waited for all that were delegated then.
+            || of_file(self.tree, ino).is_some()
             || scope.is_later(unlinked.by_client, now)
             || scope.is_later(changed, now) && !scope.is_forced && !inode.is_directory()
         {

@@ -18,6 +18,7 @@ use crate::errno::Errno;
 use crate::layout::{self, Dentry, Inode, TARGET_BYTES_MAX, table};
 use crate::level::{Feature, has};
 use crate::operation::{Operation, Outcome, Response};
+use crate::sessions::delegation::of_file;
 use crate::state::{Reader, Writer};
 
 /// Maximum number of holds. One answer has room for all.
@@ -159,8 +160,11 @@ impl Writer<'_> {
 
     /// EBUSY until the files below a directory can find it.
     fn index_for(&mut self, ino: Ino, change: &Operation) -> Result<(), Errno> {
-        // The index stays for good, so a mere request must not start it.
-        if self.is_last_request(change) && self.reader().inode(ino)?.is_directory() {
+        // The index stays for good, so a mere request must not start it. No holder may delay this.
+        if self.is_last_request(change)
+            && of_file(self.tree, ino).is_none()
+            && self.reader().inode(ino)?.is_directory()
+        {
             self.start_index();
             if !self.reader().is_indexed() {
                 return Err(Errno::EBUSY);
@@ -184,6 +188,7 @@ impl Writer<'_> {
         }
         let hold = LegalHold { top, ino, path: shortened(path), since: self.now };
         layout::store(self.tree, &keys::hold(top, ino), &hold);
+        self.recall_files(top);
         Ok(Response::Done)
     }
 
@@ -203,7 +208,11 @@ impl Writer<'_> {
     pub(super) fn close_path(&mut self, path: &Bytes, request: &Operation) -> Outcome {
         let Place { top, dentry: Dentry { ino, .. }, .. } = self.reader().place(path)?;
         self.index_for(ino, request)?;
-        Ok(self.ask_and_log(request, None)?.unwrap_or_else(|| self.end_graces(ino, top)))
+        if let Some(answer) = self.ask_and_log(request, None)? {
+            return Ok(answer);
+        }
+        self.recall_files(top);
+        Ok(self.end_graces(ino, top))
     }
 
     /// Nothing that is at or below this file now has a grace again.

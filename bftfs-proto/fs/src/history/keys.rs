@@ -17,6 +17,7 @@
 //! making     35 ino                   Making: what the maker of a retained file may still do
 //!            35 ino 0                 empty: this file from O_TMPFILE is frozen when it is linked
 //!            35 ino 1                 the turn that began with its last release or closing
+//!            35 ino 2                 the client that may send its writes again, and until what age
 //! authors    37 ino 0                 LastRun: who has added the last bytes of a retained file
 //!            37 ino number            AuthorRun: an earlier one, counted from 1
 //! reserved   38                       the bytes, inodes and memory that all reservations have left
@@ -88,7 +89,7 @@ pub(crate) fn maker(session: SessionId) -> Vec<u8> {
     [&making(NO_FILE)[..], &session.0.to_be_bytes()].concat()
 }
 
-/// Also the prefix of the next two.
+/// Also the prefix of the next three.
 pub(crate) fn making(ino: Ino) -> [u8; 9] {
     one(table::MAKING, ino.0)
 }
@@ -99,6 +100,10 @@ pub(crate) fn freezes(ino: Ino) -> Vec<u8> {
 
 pub(crate) fn released(ino: Ino) -> Vec<u8> {
     [&making(ino)[..], &[1]].concat()
+}
+
+pub(crate) fn interrupted(ino: Ino) -> Vec<u8> {
+    [&making(ino)[..], &[2]].concat()
 }
 
 /// The prefix of the runs of a file.

@@ -8,8 +8,8 @@ use alloc::vec::Vec;
 use bftfs_proto::types::{ClientId, SessionId};
 use serde::{Deserialize, Serialize};
 
-use super::keys;
 use super::terms::Terms;
+use super::{Head, age, keys};
 use crate::attributes::{FileType, Ino, Time};
 use crate::layout::{self, Dentry};
 use crate::operation::OPERATION_STEPS_MAX;
@@ -17,6 +17,9 @@ use crate::state::{Reader, Writer};
 
 /// Maximum number of names below a retained directory that is renamed.
 const MOVED_MAX: usize = 4096;
+
+/// How long a maker can complete a file after it has lost the delegation: a week.
+const INTERRUPTED_SECS_MAX: u64 = 7 * 24 * 3600;
 
 /// The record of a file that was made under [`Terms`], while it gives any right.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,6 +47,14 @@ impl Reader<'_> {
     pub(super) fn making_session(&self, ino: Ino) -> Option<SessionId> {
         let lasts = |it: &SessionId| self.tree.uncounted(|| self.tree.contains(&keys::maker(*it)));
         self.making(ino)?.0.session.filter(lasts)
+    }
+
+    /// The client that may still complete a file, because it may have unsent writes.
+    pub(super) fn interrupted_maker(&self, ino: Ino) -> Option<ClientId> {
+        let load = || layout::load(self.tree, &keys::interrupted(ino));
+        let (client, deadline): (_, u64) = self.tree.uncounted(load)?;
+        let is_unfinished = self.making(ino)?.0.session.is_some();
+        (is_unfinished && Head::of(self.tree)?.age.secs < deadline).then_some(client)
     }
 
     /// The grace that a file was made with, before it has a name.
@@ -139,6 +150,26 @@ impl Writer<'_> {
             && !self.reader().is_in_grace(ino)
         {
             self.save_making(ino, Making { grace: None, ..making });
+        }
+    }
+
+    /// This session loses the delegation of a file. The end of the session would finish that.
+    pub(crate) fn interrupt_making(&mut self, ino: Ino) {
+        if self.reader().stored_making(ino).is_some_and(|it| it.session == Some(self.session))
+            && let Some(client) = layout::load(self.tree, &layout::holder_client_key(self.session))
+        {
+            let record: (ClientId, _) = (client, age::deadline(self.age(), INTERRUPTED_SECS_MAX));
+            layout::store(self.tree, &keys::interrupted(ino), &record);
+        }
+    }
+
+    /// This session sends changes of a file again. It takes the place of the one that made it.
+    pub(crate) fn resume_making(&mut self, ino: Ino) {
+        if self.reader().interrupted_maker(ino) == Some(self.client)
+            && let Some(making) = self.reader().stored_making(ino)
+        {
+            self.tree.insert(&keys::maker(self.session), Vec::new());
+            self.save_making(ino, Making { session: Some(self.session), ..making });
         }
     }
 

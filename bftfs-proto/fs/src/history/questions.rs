@@ -85,7 +85,9 @@ impl Reader<'_> {
         let until = age.time_of(since.map_or(0, |since| age::deadline(since, period_secs)));
         let until = until.filter(|_| ino != top || period_secs == 0);
         let is_append_only = self.is_append_only(top);
-        let is_finished = self.is_finished(ino, inode, top) && self.making_session(ino).is_none();
+        let is_finished = self.is_finished(ino, inode, top)
+            && self.making_session(ino).is_none()
+            && self.interrupted_maker(ino).is_none();
         let is_frozen = inode.kind == FileType::Regular && (is_frozen || is_finished);
         let words = [
             Some(format!("retained until={}", until.map_or_else(|| "forever".into(), date))),

@@ -4,11 +4,13 @@
 //! 2. All other changes, and the holders, count what is left of all reservations as used.
 //! 3. A payer is charged what its change has added, before any garbage is removed. So spending
 //!    takes nothing from others, except for one operation that overdraws.
+//! 4. A new file stays delegated only while its payer has the room of each holder that it pays for.
 
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::array;
 
-use bftfs_proto::types::ClientId;
+use bftfs_proto::types::{ClientId, SessionId};
 use bftfs_state::Tree;
 
 use super::{Balance, Reservation, kept_bytes, keys, retention};
@@ -17,6 +19,7 @@ use crate::errno::Errno;
 use crate::layout::{self, Inode, Superblock};
 use crate::level::{Feature, has};
 use crate::operation::{Operation, Outcome, Response};
+use crate::sessions::delegation::{Delegation, UNSENT_BYTES_MAX, unsent_bytes};
 use crate::state::{Reader, Writer};
 
 /// Maximum number of reservations. One answer has room for all.
@@ -24,6 +27,10 @@ pub const RESERVATIONS_MAX: usize = 1024;
 /// The largest part of a reservation.
 pub const BALANCE_MAX: i64 = 1 << 52;
 const _: () = assert!(BALANCE_MAX.unsigned_abs().checked_mul(RESERVATIONS_MAX as u64).is_some());
+/// The bytes of a holder's room for each byte of memory that its payer must have.
+const BYTES_PER_MEMORY: u64 = 256;
+/// The memory by which a log may overdraw, because its holder counts only bytes.
+const LOG_OVERDRAFT_BYTES: i64 = 4 << 20;
 
 impl Balance {
     /// Its parts, with 0 for those that are overdrawn.
@@ -34,6 +41,12 @@ impl Balance {
     /// Whether administrators can set it.
     pub(crate) fn is_valid(self) -> bool {
         self.parts().iter().all(|part| (0..=BALANCE_MAX).contains(part))
+    }
+
+    /// Whether it can pay for so many bytes that holders have not sent.
+    fn covers_unsent(self, bytes: u64) -> bool {
+        let [bytes_left, _, memory_left] = self.credit();
+        bytes <= bytes_left && bytes / BYTES_PER_MEMORY <= memory_left
     }
 
     /// Rule 1. What a change takes of the memory is known only afterwards.
@@ -85,7 +98,7 @@ fn used(tree: &Tree) -> ([u64; 3], bool) {
 
 impl Reader<'_> {
     fn payer(&self, client: ClientId, operation: &Operation) -> Option<Reservation> {
-        let may_pay = |_: &_| self.reach.is_shared() && self.tree.contains(keys::RESERVED);
+        let may_pay = |_: &_| self.reach.has_retention() && self.tree.contains(keys::RESERVED);
         let ino = operation.charged_file().filter(may_pay)?;
         // A file from `O_TMPFILE` is not retained yet, and its directory may be gone.
         let top = self.retained_top(self.rule.subtree.unwrap_or(ino)).or_else(|| {
@@ -98,6 +111,34 @@ impl Reader<'_> {
     fn reservation_of(&self, client: ClientId, top: Ino) -> Option<Reservation> {
         let of = |client| layout::load(self.tree, &keys::reservation(top, client));
         of(Some(client)).or_else(|| of(None))
+    }
+
+    /// Rule 4: the delegated files of a payer, if it lacks the room for their holders and `another`.
+    fn unfunded_files(
+        &self,
+        payer: &Reservation,
+        another: Option<SessionId>,
+    ) -> Option<Vec<Delegation>> {
+        let most = unsent_bytes(self.tree) + another.map_or(0, |_| UNSENT_BYTES_MAX);
+        if payer.left.covers_unsent(most) {
+            return None;
+        }
+        let mut files = self.delegated_files(Some(payer.top));
+        files.retain(|file| {
+            let client = layout::load(self.tree, &layout::holder_client_key(file.session));
+            let own = client.and_then(|client| self.reservation_of(client, payer.top));
+            own.is_some_and(|own| own.client == payer.client)
+        });
+        let holders: BTreeSet<_> = files.iter().map(|file| file.session).chain(another).collect();
+        (!payer.left.covers_unsent(holders.len() as u64 * UNSENT_BYTES_MAX)).then_some(files)
+    }
+
+    /// Whether rule 4 lets this session of a client hold a file.
+    pub(crate) fn can_pay_for_log(&self, client: ClientId, ino: Ino) -> bool {
+        self.tree.uncounted(|| {
+            let payer = self.retained_top(ino).and_then(|top| self.reservation_of(client, top));
+            payer.is_none_or(|payer| self.unfunded_files(&payer, Some(self.session)).is_none())
+        })
     }
 
     /// Makes the statistics of the whole file system show the room that this client has.
@@ -140,8 +181,14 @@ impl Writer<'_> {
         };
         let Reservation { top, client, set, left: old } = payer;
         // Some changes ask for no room, and still take a little.
-        if old.parts().iter().any(|part| *part < 0) {
+        let overdraft = if self.reach.is_shared() { 0 } else { LOG_OVERDRAFT_BYTES };
+        if old.bytes < 0 || old.inodes < 0 || old.memory_bytes < -overdraft {
             return Err(Errno::ENOSPC);
+        }
+        if self.reach.is_shared() {
+            let reader = self.reader();
+            let files = self.tree.uncounted(|| reader.unfunded_files(&payer, None));
+            reader.refuse_for(&files.unwrap_or_default())?;
         }
         let (before, _) = used(self.tree);
         self.balance = Some(old);
@@ -200,6 +247,9 @@ impl Writer<'_> {
             self.reader().check_room(bytes, inodes)?;
         } else if old.is_none() {
             return Err(Errno::ENODATA);
+        }
+        if top.is_some() {
+            self.await_files(top)?;
         }
         if let Some(answer) = self.ask(request)? {
             return Ok(answer);

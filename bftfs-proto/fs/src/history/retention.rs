@@ -8,8 +8,8 @@
 //! Its maker is exempt during the grace of a file (`making.rs`), but moves nothing in or out. Holds
 //! (`holds.rs`) and append-only directories (`terms.rs`) refuse more.
 //!
-//! Refusals are EPERM. The numbers of retained files are in no home, so they are never delegated.
-//! That is why nothing moves in: the holder of its home could still write it.
+//! Refusals are EPERM. The numbers of retained files are in no home, so they are never delegated
+//! with a directory. That is why nothing moves in: the holder of its home could still write it.
 
 use alloc::vec::Vec;
 
@@ -24,7 +24,7 @@ use crate::errno::Errno;
 use crate::layout::{self, Inode};
 use crate::level::{Feature, Levels, has};
 use crate::operation::{Operation, Outcome, Response, access};
-use crate::state::{Reach, Reader, Writer};
+use crate::state::{Reader, Writer};
 
 /// Maximum number of retained directories.
 pub const RETAINED_MAX: usize = 256;
@@ -55,11 +55,7 @@ fn freezes(inode: &Inode) -> bool {
 impl Reader<'_> {
     pub(crate) fn retained(&self, ino: Ino) -> Option<Retained> {
         let load = || layout::load(self.tree, &keys::retained(ino));
-        match self.reach {
-            Reach::Shared => self.tree.uncounted(load),
-            // No retained file is delegated.
-            Reach::Delegated(_) => None,
-        }
+        self.reach.has_retention().then(|| self.tree.uncounted(load))?
     }
 
     /// The retained directory that a file is, or lies below.
@@ -137,7 +133,7 @@ impl Reader<'_> {
 
 impl Writer<'_> {
     pub(super) fn age(&self) -> u64 {
-        age::of(self.tree, self.now.to_wall())
+        age::of(self.tree, self.agreed_time().to_wall())
     }
 
     pub(super) fn save_retained(&mut self, ino: Ino, retained: Retained) {
@@ -272,6 +268,8 @@ impl Writer<'_> {
             if old.period_secs == period_secs && options == terms.options {
                 return Ok(Response::Done);
             }
+            // The new terms might refuse what a holder has acknowledged.
+            self.await_files(Some(old.ino))?;
         } else if all(self.tree).count() >= RETAINED_MAX {
             return Err(Errno::ERANGE);
         } else {

@@ -154,6 +154,7 @@ impl Writer<'_> {
             return Err(Errno::ERANGE);
         }
         self.reader().check_room_for_snapshot()?;
+        self.await_files(None)?;
         if keep_secs > UNAPPROVED_SECS_MAX {
             if let Some(answer) = self.ask(request)? {
                 return Ok(answer);

@@ -70,7 +70,7 @@ pub(crate) fn forget_makers(tree: &mut Tree) {
 }
 
 impl Reader<'_> {
-    pub(super) fn is_append_only(&self, top: Ino) -> bool {
+    pub(crate) fn is_append_only(&self, top: Ino) -> bool {
         // An answer that may be cached notes the inode, which changes with the options.
         let exists = self.order.is_some() || self.rights(top).is_ok();
         exists && Terms::of(self.tree, top).options.is_append_only

@@ -51,6 +51,7 @@ impl Operation {
             | Self::Open { .. }
             | Self::Setattr { .. }
             | Self::Create { .. }
+            | Self::CreateDelegated { .. }
             | Self::Mknod { .. }
             | Self::Mkdir { .. }
             | Self::Symlink { .. }

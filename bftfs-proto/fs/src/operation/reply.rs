@@ -1,5 +1,6 @@
 //! Outcomes: the results of operations, as data.
 
+use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -11,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::attributes::{Attributes, FileType, Ino, Statistics, Time};
 use crate::errno::Errno;
+use crate::sessions::new_files::FileGrant;
 
 use super::{
     AuthorRun, EndedRequest, History, Lock, NameVersion, Operation, RegisteredClient, Reservation,
@@ -265,6 +267,8 @@ pub enum Response {
         /// Those files of the question that have a name.
         named: Vec<Ino>,
     },
+    /// A file that was created and delegated.
+    DelegatedFile(Box<FileGrant>),
 }
 
 impl Response {
@@ -279,6 +283,7 @@ impl Response {
             | Self::Reached(_)
             | Self::Capacity(_)
             | Self::Delegated { .. }
+            | Self::DelegatedFile(_)
             | Self::Replayed { .. }
             | Self::LaneReplayed { .. }
             | Self::Requested { .. }

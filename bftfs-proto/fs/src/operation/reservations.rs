@@ -44,6 +44,7 @@ impl Operation {
     pub(crate) const fn charged_file(&self) -> Option<Ino> {
         match *self {
             Self::Create { parent: ino, .. }
+            | Self::CreateDelegated { parent: ino, .. }
             | Self::Mknod { parent: ino, .. }
             | Self::Mkdir { parent: ino, .. }
             | Self::MkdirDelegated { parent: ino, .. }

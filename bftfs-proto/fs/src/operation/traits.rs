@@ -163,6 +163,7 @@ properties! {
     WithdrawRequest:   "withdraw request",    4,          false, false, [],     [];
     LaneLog:           "log",                 6,          false, false, [data], [];
     IfUnchanged:       "if-unchanged",        6,          false, false, [data], [];
+    CreateDelegated:   "create",              6,          false, false, [],     [parent];
     ReclaimLocks:      "reclaim-locks",       6,          false, false, [],     [];
 }
 
@@ -239,7 +240,8 @@ impl Operation {
             return Some([*ino].to_vec());
         }
         let named: Vec<Ino> = self.inos().map(|ino| *ino).collect();
-        (!named.is_empty() && !matches!(self, Self::MkdirDelegated { .. })).then_some(named)
+        let delegates = matches!(self, Self::MkdirDelegated { .. } | Self::CreateDelegated { .. });
+        (!named.is_empty() && !delegates).then_some(named)
     }
 
     /// The names that it looks up, makes, removes or moves, each with its directory.

@@ -16,7 +16,7 @@
 //! learns of a change before the holder has stopped.
 //!
 //! What a holder has acknowledged must fit into the file system later. So room is set aside for
-//! each (`budget.rs`).
+//! each (`budget.rs`). A new file can also be delegated alone (`new_files.rs`).
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -34,6 +34,7 @@ use crate::layout::{self, HOLDERS_KEY, Inode, ROOM_KEY, SUPERBLOCK_KEY, Superblo
 use crate::level::{Feature, has};
 use crate::objects;
 use crate::operation::{DiskSpace, Operation, Outcome, Response};
+use crate::sessions::new_files::marked_file;
 use crate::sessions::ranges::{belongs, in_first};
 use crate::state::{Delegated, Reach, Reader, Writer, limit};
 
@@ -62,7 +63,7 @@ pub const WANTED_NANOS_MAX: u64 = RETURN_NANOS_MAX + EXCUSED_NANOS_MAX;
 /// A delegation. Its key has the last number of the first range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Delegation {
-    /// The directory. Its number is the first of the range.
+    /// The directory, or the one file. Its number is the first of the range.
     pub(crate) top: Ino,
     pub(crate) session: SessionId,
     /// The next number for a file.
@@ -75,6 +76,16 @@ pub(crate) struct Delegation {
     reclaiming: u32,
     /// An operation was refused that the holder has executed: it may use other numbers by now.
     is_torn: bool,
+}
+
+impl Delegation {
+    /// The next number in the delegation of one file.
+    pub(crate) const NO_NUMBERS: u64 = 0;
+
+    /// Whether it is that of one file.
+    pub(crate) const fn is_file(&self) -> bool {
+        self.next == Self::NO_NUMBERS
+    }
 }
 
 /// What a session has sent of its changes.
@@ -92,15 +103,25 @@ pub(crate) struct Holder {
 
 /// The delegation that a file belongs to, and its key.
 pub(crate) fn find(tree: &Tree, ino: Ino) -> Option<(Ino, Delegation)> {
-    let ino = in_first(tree, ino);
+    let (own, ino) = (ino, in_first(tree, ino));
+    if own != ino
+        && let Some(file) = of_file(tree, own)
+    {
+        return Some((own, file));
+    }
     let (key, record) =
         tree.range(&layout::delegation_key(ino), &[table::DELEGATION + 1]).next()?;
     let (last, delegation) = decode(key, &layout::resident(record));
     (delegation.top <= ino).then_some((last, delegation))
 }
 
+/// The delegation of this file alone. Asking takes no step, as in a program that knows of none.
+pub(crate) fn of_file(tree: &Tree, ino: Ino) -> Option<Delegation> {
+    tree.uncounted(|| layout::load(tree, &layout::delegation_key(ino))).filter(Delegation::is_file)
+}
+
 /// All delegations, with their keys.
-fn all(tree: &Tree) -> impl Iterator<Item = (Ino, Delegation)> {
+pub(crate) fn all(tree: &Tree) -> impl Iterator<Item = (Ino, Delegation)> {
     tree.prefix(&[table::DELEGATION]).map(|(key, record)| decode(key, &layout::resident(record)))
 }
 
@@ -159,12 +180,13 @@ pub(crate) fn wanted(tree: &Tree) -> impl Iterator<Item = Wanted> {
     })
 }
 
-/// Encodes the nudge for the delegation of a directory.
-pub(crate) fn nudge_about(top: Ino) -> Bytes {
-    Bytes::copy_from_slice(&top.0.to_le_bytes())
+/// Encodes the nudge for a delegation.
+pub(crate) fn nudge_about(tree: &Tree, top: Ino) -> Bytes {
+    let Ino(number) = of_file(tree, top).map_or(top, |_| marked_file(top));
+    Bytes::copy_from_slice(&number.to_le_bytes())
 }
 
-/// Decodes a nudge: the directory of a delegation that others want.
+/// Decodes a nudge: the number by which to return a delegation that others want.
 #[must_use]
 pub fn nudged_delegation(about: &[u8]) -> Option<Ino> {
     Some(Ino(u64::from_le_bytes(about.try_into().ok()?)))
@@ -196,14 +218,14 @@ pub(crate) fn want_all(tree: &mut Tree, now: Time, nudges: &mut Vec<Nudge>) {
 
 /// Nudges a holder. If others have `wanted` the delegation, it is reclaimed from one who does not
 /// return it.
-fn recall(
+pub(crate) fn recall(
     tree: &mut Tree,
     last: Ino,
     delegation: Delegation,
     wanted: Option<Time>,
     nudges: &mut Vec<Nudge>,
 ) {
-    nudges.push(Nudge { session: delegation.session, about: nudge_about(delegation.top) });
+    nudges.push(Nudge { session: delegation.session, about: nudge_about(tree, delegation.top) });
     if wanted.is_some() && delegation.wanted.is_none() {
         let delegation = Delegation { wanted, ..delegation };
         layout::store(tree, &layout::delegation_key(last), &delegation);
@@ -433,9 +455,13 @@ impl Writer<'_> {
     /// Ends a delegation of this session, which may have changes that were not sent.
     pub(crate) fn end_delegation(&mut self, last: Ino, ended: &Delegation, is_returned: bool) {
         self.tree.remove(&layout::delegation_key(last));
-        let unknown = if is_returned && !ended.is_torn { 0 } else { UNSENT_NUMBERS_MAX };
-        self.trim_custody(ended.next, unknown);
-        self.come_home(last, (ended.top, ended.next, unknown), ended.since, ended.wanted);
+        if !ended.is_file() {
+            let unknown = if is_returned && !ended.is_torn { 0 } else { UNSENT_NUMBERS_MAX };
+            self.trim_custody(ended.next, unknown);
+            self.come_home(last, (ended.top, ended.next, unknown), ended.since, ended.wanted);
+        } else if !is_returned {
+            self.interrupt_making(ended.top);
+        }
         self.tree.note_changed(objects::delegation(ended.top).0);
         let holder = self.reader().holder().expect("who has a delegation is a holder");
         self.save_holder(holder, Holder { delegations: holder.delegations - 1, ..holder });

@@ -17,6 +17,7 @@ use crate::files::xattr::TRUSTED;
 use crate::layout::{self, Dentry, Garbage, Inode, one, table};
 use crate::level::{Feature, has};
 use crate::operation::Rule;
+use crate::sessions::delegation::of_file;
 use crate::sessions::ranges::Ranges;
 use crate::state::{Reader, Writer};
 
@@ -42,10 +43,13 @@ impl Reader<'_> {
         !has(self.tree, Feature::GrantedRules) || self.granted_rule().is_like(self.rule)
     }
 
-    /// Whether the client can reach this directory, and it is not its root.
+    /// Whether the client can reach this directory or delegated file, and it is not its root.
     pub(crate) fn is_below_root(&self, directory: Ino) -> bool {
         let mut steps = DEPTH_MAX;
         self.rule.subtree.is_none_or(|root| {
+            if of_file(self.tree, directory).is_some() {
+                return self.anywhere().is_within(directory, root);
+            }
             directory != root && self.anywhere().leads_to(directory, root, &mut steps)
         })
     }

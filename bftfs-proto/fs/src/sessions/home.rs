@@ -151,6 +151,14 @@ impl Reader<'_> {
             && inodes().nth(FILES_MAX).is_none()
     }
 
+    /// Whether a file of a home is delegated by itself.
+    fn has_delegated_file(&self, last: Ino, Home { top, next, .. }: Home) -> bool {
+        self.tree.uncounted(|| {
+            let ranges = Ranges::of(self.tree, (top, last), next);
+            ranges.records(self.tree, table::DELEGATION).next().is_some()
+        })
+    }
+
     /// Whether other sessions lock files of a home, or this one too many.
     fn is_locked_by_others(&self, ranges: &Ranges) -> bool {
         let locks = || ranges.records(self.tree, table::LOCKS);
@@ -211,6 +219,7 @@ impl Writer<'_> {
         let (last, home) = found.filter(is_own).ok_or(Errno::EOPNOTSUPP)?;
         if home.shared_until.is_some_and(|until| until > self.now)
             || self.reader().has_custody((home.top, last), home.next)
+            || self.reader().has_delegated_file(last, home)
         {
             return Err(Errno::EAGAIN);
         }

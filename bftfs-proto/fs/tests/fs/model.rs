@@ -151,6 +151,7 @@ pub(super) fn aim(operation: &mut Operation, model: &Reference) {
         | Operation::ReportDisk { .. }
         | Operation::ReportLevel { .. }
         | Operation::MkdirDelegated { .. }
+        | Operation::CreateDelegated { .. }
         | Operation::Log { .. }
         | Operation::Holds { .. }
         | Operation::ReclaimGrant { .. }

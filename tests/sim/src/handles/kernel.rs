@@ -78,6 +78,8 @@ pub(super) struct Kernel {
     /// When a program can go on.
     pub(super) wake_at: u64,
     pub(super) last_number: u64,
+    /// The user of all programs.
+    pub(super) uid: u32,
     pub(super) violation: Option<Violation>,
     pub(super) cases: BTreeSet<Case>,
     pub(super) times: Times,
@@ -148,6 +150,7 @@ impl Kernel {
             calls: BTreeMap::new(),
             wake_at: 0,
             last_number: 0,
+            uid: 0,
             violation: None,
             cases: BTreeSet::new(),
             times: Times::default(),

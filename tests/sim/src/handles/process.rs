@@ -182,7 +182,15 @@ impl<'a> Process<'a> {
 
     /// I13 and I39: every call returns, and a cancelled wait for a lock within a second. I28: none
     /// fails for want of an answer or with EIO before the first trouble.
-    async fn enter(&self, call: FileCall, cancel_at: u64) -> Returns<Response> {
+    async fn enter(&self, mut call: FileCall, cancel_at: u64) -> Returns<Response> {
+        if let FileCall::Plain(call)
+        | FileCall::Resolve(call)
+        | FileCall::Open { call, .. }
+        | FileCall::Remove { call, .. }
+        | FileCall::Initialize { call, .. } = &mut call
+        {
+            call.credentials.uid = call.credentials.uid.max(self.kernel().uid);
+        }
         let (ticket, began) = (self.number(), self.now());
         let waits = matches!(call, FileCall::Lock { wait: true, .. });
         let policy = self.kernel().mounts[self.mount].plan.policy;

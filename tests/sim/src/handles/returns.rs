@@ -4,7 +4,8 @@
 //! mount dies, sleeps or is cut off, and the other visits its files. The [`Ledger`] notes each
 //! call. In the end a third mount, which has done nothing else, reads what the cluster has.
 //!
-//! No mount has `write_behind`, and few have a deadline.
+//! No mount has `write_behind`, and few have a deadline. In half of the runs, the programs are not
+//! those of root.
 //!
 //! Before, during or after one call, a mount dies, sleeps or is cut off, or loses only its replies.
 //! That outlasts nothing, its delegations, or its session. Meanwhile the other mount reads and
@@ -160,12 +161,12 @@ impl Scene<'_> {
         self.shells.set(self.shells.get() - 1);
     }
 
-    /// Makes a file, mostly where its mount has a delegation, and works on it.
+    /// Makes a file in a delegated directory or in the root, and works on it.
     async fn write_file(&self, me: &Process<'_>) -> Returns {
         let home = self.homes[me.mount];
         let parent = match me.draw(0..8) {
-            0 => ROOT,
-            1 => writer::mkdir(&self.ledger, me, me.pick(&[ROOT, home])).await?,
+            0..3 => ROOT,
+            3 => writer::mkdir(&self.ledger, me, me.pick(&[ROOT, home])).await?,
             _ => home,
         };
         let is_log = me.one_in(3) != self.habits.appends;

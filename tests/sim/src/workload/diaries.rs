@@ -1,4 +1,4 @@
-//! Files in directories that mounts make themselves, to which all append.
+//! Files in the root and in directories that mounts make themselves, to which all append.
 //!
 //! The mounts write behind, so an operation may be executed long after it has returned, and the
 //! decided order does not tell when it took effect. What files contain does: each append leaves
@@ -34,6 +34,9 @@ const FAR_SEEDS: u64 = 3;
 /// In one seed of so many, an append repeats its ticket so often that holders drop blocks.
 const WIDE_SEEDS: u64 = 4;
 const WIDE_COPIES: usize = 4608;
+/// In one seed of so many, the quota is at times lowered to what is in use.
+const FULL_SEEDS: u64 = 5;
+const CAPACITY_BYTES: u64 = 1 << 40;
 /// The options of mounts repeat after so many seeds.
 const OPTIONS_SEEDS: u64 = 7;
 
@@ -58,6 +61,10 @@ pub struct DiariesLoad {
     write_behind: [bool; 2],
     level: u32,
     is_far: bool,
+    /// Whether each mount acts as a user of its own, and not as root.
+    has_users: bool,
+    /// Whether the first client fills the quota, and frees it again.
+    fills_quota: bool,
     /// How often an append has its ticket.
     copies: usize,
 }
@@ -66,8 +73,11 @@ impl DiariesLoad {
     /// The workload of a seed.
     #[must_use]
     pub fn of(seed: u64) -> Self {
-        let service = FileSystem { root_mode: 0o777, ..FileSystem::new(1 << 40, 1 << 30) };
-        Self::on(service, seed.is_multiple_of(FAR_SEEDS))
+        let mut service =
+            FileSystem { root_mode: 0o777, ..FileSystem::new(CAPACITY_BYTES, 1 << 30) };
+        let (has_users, fills_quota) = (seed.is_multiple_of(2), seed % FULL_SEEDS == 2);
+        service.administrators.extend(fills_quota.then_some(ClientId(1)));
+        Self { has_users, fills_quota, ..Self::on(service, seed.is_multiple_of(FAR_SEEDS)) }
             .widened(seed % WIDE_SEEDS == 1)
             .with_options(seed)
     }
@@ -105,6 +115,8 @@ impl DiariesLoad {
             write_behind: [false; 2],
             level: LEVEL,
             is_far,
+            has_users: false,
+            fills_quota: false,
             copies: 1,
         }
     }
@@ -115,6 +127,10 @@ impl DiariesLoad {
             let own = all.iter().filter(|(by, _)| *by == mount_of(ticket));
             own.map(|(_, ino)| *ino).collect::<Vec<_>>()
         };
+        if self.fills_quota && !rng_one_in(rng, 16) {
+            let bytes = Some(if rng_one_in(rng, 3) { CAPACITY_BYTES } else { 1 });
+            return Operation::SetCapacity { bytes, inodes: None, memory_bytes: None };
+        }
         let directories = own(&self.directories);
         let Some(&parent) = rng.choice(&directories).filter(|_| rng_one_in(rng, 12)) else {
             return Operation::Mkdir { parent: ROOT, name, mode: 0o777 };
@@ -129,6 +145,7 @@ impl DiariesLoad {
         let among = if visits { all.collect() } else { own };
         let Some(&ino) = rng.choice(&among).filter(|_| rng_one_in(rng, 8)) else {
             let (exclusive, truncate) = (true, false);
+            let parent = if ticket.is_multiple_of(3) { ROOT } else { parent };
             return Operation::Create { parent, name, mode: 0o666, exclusive, mask: 6, truncate };
         };
         match rng.u8(0..10) {
@@ -238,7 +255,9 @@ impl Workload for DiariesLoad {
     fn next_operation(&mut self, rng: &mut Rng, ticket: u64) -> (Bytes, How) {
         let operation = self.operation(rng, ticket);
         let reads = operation.effect().allows_fast_read();
-        let operation = encode(operation);
+        let uid = if self.has_users { 1000 + mount_of(ticket) % 1000 } else { 0 };
+        let credentials = Credentials { uid: uid.try_into().expect("small"), ..<_>::default() };
+        let operation = Call { credentials, operation }.encode();
         self.calls.invoke(ticket, operation.clone());
         (operation, if reads { How::Read } else { How::Ordered })
     }

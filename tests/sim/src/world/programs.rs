@@ -65,7 +65,7 @@ fn short_sessions(cluster: &mut Cluster) {
 }
 
 fn plain_service() -> DiariesLoad {
-    DiariesLoad::on(FileSystem::new(1 << 40, 1 << 30), false)
+    DiariesLoad::on(FileSystem { root_mode: 0o777, ..FileSystem::new(1 << 40, 1 << 30) }, false)
 }
 
 impl World<DiariesLoad> {
@@ -180,7 +180,7 @@ impl<W: Workload> World<W> {
             files.enable_async_append();
         }
         if plan.async_write {
-            files.enable_async_write(0);
+            files.enable_async_write();
         }
         #[cfg(feature = "faults")]
         let files = files.breaking(self.choices.file_fault);

@@ -119,7 +119,6 @@ fn each_fault_of_the_file_client_is_found() {
             FileFault::FarAhead => ("I45", 6),
             FileFault::OvertakeAppends => ("I58", 9),
             FileFault::EarlyClose => ("I58", 9),
-            FileFault::FillGaps => ("I58", 13),
             // The test above has these.
             FileFault::EarlyNames
             | FileFault::EarlyAttributes

@@ -13,6 +13,7 @@ mod handles;
 mod history;
 mod honest;
 mod mixed;
+mod new_files;
 mod search;
 mod storage;
 mod timed;

@@ -2,14 +2,13 @@
 
 use alloc::vec::Vec;
 
-use bftfs_fs::internals::place_runs;
 use bftfs_fs::{Call, Credentials, Ino, Operation, Time};
 use bytes::Bytes;
 
 use crate::behind::write_bytes_max;
 
 /// About the memory that a run and its queue take besides their lists.
-pub(super) const RUN_BYTES: u64 = 512;
+const RUN_BYTES: u64 = 512;
 
 /// Consecutive writes of one user, none of which is ever cut.
 #[derive(Clone, Debug)]
@@ -24,40 +23,23 @@ pub(super) struct Run {
     pub(super) offset: u64,
     pub(super) append: bool,
     pub(super) data: Vec<u8>,
-    /// If its data has gaps, the gap before each part and its length. It then extends no file.
-    pub(super) scattered: Vec<(u32, u32)>,
 }
 
 impl Run {
     pub(super) fn call(&self, ino: Ino) -> Call {
         let (append, data) = (self.append, Bytes::copy_from_slice(&self.data));
         let offset = if append { 0 } else { self.offset };
-        let operation = match self.scattered.clone() {
-            runs if runs.is_empty() => Operation::Write { ino, offset, append, data },
-            runs => Operation::WriteBack { ino, offset, runs, data },
-        };
+        let operation = Operation::Write { ino, offset, append, data };
         Call { credentials: self.who.clone(), operation }
-    }
-
-    /// Its bytes, with their offsets.
-    pub(super) fn parts(&self) -> Vec<(u64, &[u8])> {
-        place_runs(self.offset, &self.scattered, &self.data, u64::MAX)
-            .unwrap_or_else(|| Vec::from([(self.offset, &self.data[..])]))
     }
 
     pub(super) fn bytes(&self) -> u64 {
         let lists = size_of_val(&self.who.groups[..]) + size_of_val(&self.joined[..]);
-        RUN_BYTES + (self.data.len() + lists + size_of_val(&self.scattered[..])) as u64
-    }
-
-    /// Whether all its data goes to `offset`.
-    pub(super) fn is_plain(&self) -> bool {
-        !self.append && self.scattered.is_empty()
+        RUN_BYTES + (self.data.len() + lists) as u64
     }
 
     pub(super) fn is_continued_by(&self, next: &Self) -> bool {
         (&self.who, self.append) == (&next.who, next.append)
-            && (self.append || self.is_plain() && next.is_plain())
             && (self.append || self.offset + self.data.len() as u64 == next.offset)
             && self.data.len() + next.data.len() <= write_bytes_max(&self.who)
     }
@@ -74,7 +56,6 @@ impl Run {
         let (number, start) = later.next()?;
         let joined = later.map(|(number, at)| (number, at - start)).collect();
         let (offset, data) = (self.offset + start as u64, self.data.split_off(start));
-        let (who, scattered) = (self.who.clone(), Vec::new());
-        Some(Self { number, joined, who, offset, data, scattered, ..*self })
+        Some(Self { number, joined, who: self.who.clone(), offset, data, ..*self })
     }
 }

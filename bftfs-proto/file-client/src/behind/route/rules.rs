@@ -17,6 +17,11 @@ const BLOCK: u64 = BLOCK_BYTES as u64;
 /// Makes a call one that the holder may execute. Otherwise breaks with its error, or with none if
 /// it is left to the replicas.
 pub(super) fn adapt(held: &Held, call: &mut Call) -> ControlFlow<Option<Errno>> {
+    if let Some((file, inode)) = held.file.as_ref().zip(held.inode(held.top()))
+        && !file.is_predictable(&inode, &call.operation)
+    {
+        return Break(None);
+    }
     if let Operation::Setattr { ino, set, .. } = call.operation
         && let Some((size, inode)) = set.size.zip(held.inode(ino))
     {

@@ -3,39 +3,21 @@
 //! The layer below keeps the appends, and holds back the operations that have the numbers of their
 //! files (`behind/appends.rs`). A call that has only a name finds its file first, and waits here.
 //! So does an unlink, since an append begins the period of a retained file.
-//!
-//! Writes to new files are kept there too, and are sent later. Reads do not wait for them: the
-//! bytes are laid over the replicas' answer, which has what other clients wrote. A stat waits:
-//! only the replicas know the times that the file will keep.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-use bftfs_fs::{Attributes, Call, Ino, Operation, ROOT, RenameMode, Response, Touch};
-use bftfs_proto::client::{Failure, How};
-use bftfs_proto::types::Mono;
+use bftfs_fs::{Ino, Operation, ROOT, RenameMode, Response};
+use bftfs_proto::client::Failure;
 
 use crate::client::calls::{FileCall, OpenId};
 use crate::faults::FileFault;
 
 use super::fences::is_change;
 use super::jobs::{Job, Kind, State};
-use super::order::{Key, Name};
+use super::order::Name;
 use super::{Answer, DONE, IO_ERROR, Pending, Step, attributes, call_of};
-
-/// The most directories of which it is remembered whether they are retained.
-const DIRECTORIES_MAX: usize = 4096;
-/// A write may clear these bits of a mode.
-const SET_ID: u16 = 0o6000;
-
-/// The directory in which an operation makes and opens a file.
-fn directory_of(operation: &Operation) -> Option<Ino> {
-    let (Operation::Create { parent, .. } | Operation::Tmpfile { parent, .. }) = *operation else {
-        return None;
-    };
-    Some(parent)
-}
 
 /// The appends that a job must not overtake.
 #[derive(Debug, Default)]
@@ -48,8 +30,6 @@ pub(super) struct Appended {
     names: Vec<Name>,
     awaited: Vec<Ino>,
     has_sought_room: bool,
-    /// The number of the batch that its read has overtaken.
-    overtaken: Option<u64>,
 }
 
 impl Appended {
@@ -71,92 +51,10 @@ impl Appended {
 }
 
 impl Step<'_> {
-    /// A hold can end the grace of a retained file, so its overwrites have to wait. No directory
-    /// ever becomes retained, and no file moves into one. The question travels beside the create.
-    /// In the root, [`Self::note_made`] asks of the file itself: an administrator can confine this
-    /// client to any directory at any moment.
-    pub(super) fn ask_for_retention(&mut self, call: &Call) {
-        if let Some(ino) = directory_of(&call.operation)
-            && self.behind.appends.batching.is_some()
-            && !self.behind.owns(ino)
-            && ino != ROOT
-            && !self.session.files.retained.contains_key(&ino)
-        {
-            let question = call_of(&call.credentials, Operation::RetainedTop { ino });
-            self.ask(Pending::Retention(ino), question, How::Read);
-        }
-    }
-
-    pub(super) fn learn_retention(&mut self, ino: Ino, answer: &Answer) {
-        self.session.end(Key::Retention(ino), 0);
-        let known = &mut self.session.files.retained;
-        if let Ok(Ok(Response::RetainedTop(top))) = answer {
-            if known.len() >= DIRECTORIES_MAX {
-                known.pop_first();
-            }
-            known.insert(ino, top.is_some());
-        }
-    }
-
-    /// A create has opened a file. An empty one that has never changed is as good as new.
-    pub(super) fn note_made(&mut self, call: &Call, found: &Attributes) {
-        if let Some(stale_nanos) = self.behind.appends.batching
-            && (found.size, found.ctime) == (0, found.btime)
-            && !self.behind.owns(found.ino)
-            // Such a file is retained only from its link on, so its answer would prove nothing.
-            && !matches!(call.operation, Operation::Tmpfile { parent: ROOT, .. })
-            && let Some(file) = self.session.files.open.get_mut(&found.ino)
-            && file.made_in.is_none()
-        {
-            let (ino, directory) = (found.ino, directory_of(&call.operation));
-            file.made_in = directory.map(|it| if it == ROOT { ino } else { it });
-            file.blank_until = self.session.now.after(stale_nanos);
-            if directory == Some(ROOT) {
-                self.session.order.begin(Key::Retention(ino), 0);
-                let question = call_of(&call.credentials, Operation::RetainedTop { ino });
-                self.ask(Pending::Retention(ino), question, How::Read);
-            }
-        }
-    }
-
-    /// Has a read pass the batch of its file. Otherwise returns the job.
-    pub(super) fn overtake_batch(&mut self, mut job: Box<Job>) -> Option<Box<Job>> {
-        let Operation::Read { ino, offset, length, .. } = job.call.operation else {
-            return Some(job);
-        };
-        let (appends, now) = (&mut self.behind.appends, self.session.now);
-        if let Some(data) = appends.read(now, (ino, offset, length)) {
-            self.conclude(job, Ok(Ok(data)));
-            return None;
-        }
-        let Some(batch) = appends.sole_batch(ino) else { return Some(job) };
-        (job.appended.overtaken, appends.overtaker) = (Some(batch), Some(job.ticket));
-        // The writes will be executed later, and make the atime due again.
-        let read = Operation::Read { ino, offset, length, touch: Touch::Never };
-        let call = call_of(&job.call.credentials, read);
-        self.send(job, State::Sent, call, How::Read);
-        None
-    }
-
-    /// Adds the batch that a job has overtaken to its answer. False if that was sent meanwhile: the
-    /// answer may or may not have it.
-    pub(super) fn cover(&self, job: &mut Job, answer: &mut Answer) -> bool {
-        let (
-            Some(batch),
-            &Operation::Read { ino, offset, length, .. },
-            Ok(Ok(Response::Data(data))),
-        ) = (job.appended.overtaken.take(), &job.call.operation, answer)
-        else {
-            return true;
-        };
-        *data = self.behind.appends.cover((ino, offset, length), data.to_bytes().into()).into();
-        self.behind.appends.sole_batch(ino) == Some(batch)
-    }
-
     /// The response to the operation of a job, if that is an append which need not wait.
     pub(super) fn append(&mut self, job: &Job) -> Option<Response> {
         let Kind::Change(change) = &job.kind else { return None };
-        if !self.behind.appends.are_early() || change.synced || job.is_cancelled {
+        if !self.behind.appends.is_on || change.synced || job.is_cancelled {
             return None;
         }
         let (files, now) = (&self.session.files, (self.session.now, self.session.time()));
@@ -165,14 +63,7 @@ impl Step<'_> {
         if handle.awaits_appends || file.grew_after < self.behind.losses(ROOT) {
             return None;
         }
-        let seen = file.seen?;
-        let is_batched = matches!(job.call.operation, Operation::Write { append: false, .. })
-            && file.made_in.is_some_and(|it| files.retained.get(&it) == Some(&false))
-            && seen.mode & SET_ID == 0;
-        let blank_until =
-            if (file.changes, seen.size) == (1, 0) { file.blank_until } else { Mono(0) };
-        let state = (seen, is_batched.then_some(blank_until));
-        self.behind.append(now, &job.call, state, self.cache)
+        self.behind.append(now, &job.call, file.seen?, self.cache)
     }
 
     /// Whether a write that has not returned at once tries again when the queue of its file is
@@ -190,10 +81,6 @@ impl Step<'_> {
 
     /// What a new call may have to wait for, if it finds a file by a name or gives it one.
     pub(super) fn appended_before(&self, call: &FileCall) -> Appended {
-        if matches!(call, FileCall::List { .. }) && self.behind.appends.batching.is_some() {
-            let files = self.behind.unsettled_files(|_| false);
-            return Appended { files, ..Appended::default() };
-        }
         let (FileCall::Plain(call)
         | FileCall::Resolve(call)
         | FileCall::Initialize { call, .. }
@@ -282,15 +169,9 @@ impl Step<'_> {
     /// The file whose writes the close of a descriptor has to wait for.
     pub(super) fn appended_through(&self, open: OpenId) -> Option<Ino> {
         let handle = self.session.files.handles.get(&open)?;
-        let has_appends = self.behind.appends.has(handle.ino) || self.was_taken_in(handle.ino);
+        let has_appends = self.behind.appends.has(handle.ino);
         let waits = handle.writes && has_appends || self.behind.has_unsent(handle.ino);
         (waits && !self.session.breaks(FileFault::EarlyClose)).then_some(handle.ino)
-    }
-
-    /// Whether a new file has been delegated since. Its batches may then be only in the log.
-    fn was_taken_in(&self, ino: Ino) -> bool {
-        self.behind.owns(ino)
-            && self.session.files.open.get(&ino).is_some_and(|file| file.made_in.is_some())
     }
 
     /// Has `pending` answered when the present appends to a file are executed or lost.
@@ -305,9 +186,6 @@ impl Step<'_> {
             && answer == DONE
         {
             self.session.pending.insert(ticket, Pending::Logged(open));
-            if self.was_taken_in(ino) {
-                return self.behind.flush(self.session.now, ticket, ino);
-            }
             return self.behind.wait_for_file(self.session.now, ticket, ino);
         }
         self.closed(ticket, open, answer);

@@ -75,6 +75,7 @@ fn needs(Call { credentials, operation }: &Call) -> Vec<Need> {
         }
         Operation::Mknod { parent, .. }
         | Operation::Mkdir { parent, .. }
+        | Operation::CreateDelegated { parent, .. }
         | Operation::MkdirDelegated { parent, .. }
         | Operation::Symlink { parent, .. }
         | Operation::Link { parent, .. }

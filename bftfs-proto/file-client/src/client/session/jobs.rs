@@ -342,7 +342,6 @@ impl Step<'_> {
         if self.seeks_room(&mut job) {
             return self.await_appends(job);
         }
-        let Some(mut job) = self.overtake_batch(job) else { return };
         let (call, how) = (job.call.clone(), job.policy.how(&job.call.operation));
         // The request has a copy of its own.
         if let Operation::Write { data, .. } | Operation::WriteBack { data, .. } =
@@ -411,7 +410,7 @@ impl Step<'_> {
 
     /// The operation of a job has an answer, or could not be sent.
     pub(super) fn conclude(&mut self, mut job: Box<Job>, mut answer: Answer) {
-        if !self.cover(&mut job, &mut answer) || job.goes_on(&answer) {
+        if job.goes_on(&answer) {
             return self.advance(job);
         }
         if let Ok(Ok(Response::Reached(_))) = answer {

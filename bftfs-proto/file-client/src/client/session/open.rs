@@ -19,7 +19,6 @@ use alloc::vec::Vec;
 
 use bftfs_fs::internals::{Acl, AclKind};
 use bftfs_fs::{Attributes, Call, Credentials, Errno, Ino, Operation, Response, access};
-use bftfs_proto::types::Mono;
 
 use crate::client::calls::OpenId;
 
@@ -34,8 +33,6 @@ use super::{Answer, INVALID, OWN_TICKETS, Pending, Step};
 pub(super) struct Files {
     pub(super) handles: BTreeMap<OpenId, Handle>,
     pub(super) open: BTreeMap<Ino, OpenFile>,
-    /// Whether directories, and open files that were made in the root, are retained.
-    pub(super) retained: BTreeMap<Ino, bool>,
     /// The jobs that remove each name, by number, and whether it was looked up meanwhile.
     removals: BTreeMap<(Name, u64), bool>,
 }
@@ -50,6 +47,8 @@ pub(super) struct OpenFile {
     /// It was written or opened for that without a write bit. If it lies in an append-only
     /// directory, the release at its last close finishes it.
     is_unfinished: bool,
+    /// Its create has shown that it lies in no such directory.
+    needs_no_finish: bool,
     /// That close waits for appends, and its release counts as under way meanwhile.
     is_finishing: bool,
     /// How many of its losses an fsync has reported to any writer. Mappings share their pages, and
@@ -62,10 +61,6 @@ pub(super) struct OpenFile {
     /// How many losses all files had when it last grew at the replicas. After a further one, its
     /// appends wait: they would probably be lost too.
     pub(super) grew_after: u64,
-    /// Its directory, if this client has made it there outside a delegation. In the root, itself.
-    pub(super) made_in: Option<Ino>,
-    /// Until then it counts as empty at the replicas, if nothing has changed or locked it.
-    pub(super) blank_until: Mono,
 }
 
 /// An open file or directory.
@@ -139,7 +134,6 @@ impl Step<'_> {
         } else {
             return self.end_job(&job, INVALID);
         }
-        self.ask_for_retention(&call);
         (job.kind, job.call) = (Kind::Open { open, writes }, call);
         self.advance(job);
     }
@@ -157,9 +151,9 @@ impl Step<'_> {
             let file = self.session.files.open.entry(found.ino).or_default();
             file.opens += 1;
             file.may_be_kept |= matches!(job.call.operation, Operation::Tmpfile { .. });
-            self.note_made(&job.call, &found);
+            file.needs_no_finish |= self.behind.needs_no_finish(found.ino);
             // It may be an old file, whose release is under way.
-            job.waits.extend([Key::Release(found.ino), Key::Retention(found.ino)]);
+            job.waits.push(Key::Release(found.ino));
             job.kind = Kind::Created { open: new.0, writes: new.1, found };
             (job.call.operation, job.is_fenced) = (Operation::Null, false);
             return self.advance(job);
@@ -271,9 +265,9 @@ impl Step<'_> {
         if file.opens == 0
             && let Some(file) = files.remove(&ino)
         {
-            self.session.files.retained.remove(&ino);
-            // No retained file is delegated.
-            let finishes = file.is_unfinished && !self.behind.owns(ino);
+            let finishes =
+                file.is_unfinished && !file.needs_no_finish && !self.behind.needs_no_finish(ino);
+            self.behind.close_new_file(self.session.now, ino, true);
             if finishes {
                 self.session.releases.unfinished.insert(ino, file.may_be_kept);
             }

@@ -45,8 +45,6 @@ pub(super) enum Key {
     Releases,
     /// The release of this file that is under way.
     Release(Ino),
-    /// The question whether this new file is retained.
-    Retention(Ino),
     /// The prefetch of these contents.
     Piece(FileRange),
 }

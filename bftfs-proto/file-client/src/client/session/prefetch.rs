@@ -117,8 +117,7 @@ impl Step<'_> {
         if let Some((offset, length)) = probe {
             self.probe_link(&who, (ino, offset, length));
         }
-        let is_unsent = self.behind.appends.has_batch(ino);
-        if later && length > 0 && !is_unsent {
+        if later && length > 0 {
             self.note_read(ino, &who);
         }
     }

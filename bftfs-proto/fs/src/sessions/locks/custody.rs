@@ -224,7 +224,8 @@ impl Reader<'_> {
 
     /// The range of a delegated file, if this session can get custody of its locks.
     fn vacant_custody(&self, ino: Ino) -> Option<RangeInclusive<Ino>> {
-        let (last, delegation) = self.delegation(ino).filter(|_| self.holds_file(ino))?;
+        let (last, delegation) =
+            self.delegation(ino).filter(|(_, it)| !it.is_file() && self.holds_file(ino))?;
         let Ranges(all) = Ranges::of(self.tree, (delegation.top, last), delegation.next);
         let files =
             all.into_iter().map(|(first, last)| first..=last).find(|it| it.contains(&ino))?;

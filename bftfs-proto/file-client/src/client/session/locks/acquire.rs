@@ -118,7 +118,6 @@ impl Step<'_> {
             let unlock = call_of(&who, Operation::SetLockOf { ino, lock, wait, class });
             return self.start_unlock(ticket, owner, unlock);
         }
-        self.session.files.open.entry(ino).and_modify(|file| file.blank_until.0 = 0);
         let request = Request {
             open,
             owner,

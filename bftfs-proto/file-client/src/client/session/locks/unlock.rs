@@ -43,6 +43,9 @@ impl Step<'_> {
         };
         handle.is_new = false;
         let owner = Owner { ino: handle.ino, number };
+        if handle.writes {
+            self.behind.close_new_file(self.session.now, owner.ino, false);
+        }
         self.session.locks.forfeits.end_owner(owner);
         let result = if self.close_fails(open) { IO_ERROR } else { DONE };
         let unmarked = self.other_owners(owner, open);
