@@ -34,6 +34,8 @@ mod steps;
 mod tcp;
 mod unequal;
 
+pub(crate) use limit::Shell;
+pub(crate) use retained::ordered;
 use site::Site;
 
 /// Options of `bftfs-bench far`.

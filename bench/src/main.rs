@@ -31,6 +31,8 @@ mod far;
 mod figure;
 mod fuse;
 #[cfg(feature = "full")]
+mod gluster;
+#[cfg(feature = "full")]
 mod growth;
 mod guarantees;
 mod links;

@@ -5,7 +5,7 @@ use bftfs_suites::{faults, fsx, pjdfstest, workloads};
 use clap::Subcommand;
 
 use crate::andrew::Tree;
-use crate::{far, growth, micro, programs, scale, snapshots, store};
+use crate::{far, gluster, growth, micro, programs, scale, snapshots, store};
 
 /// Exit code for a suite that cannot run on this machine, as in Automake.
 pub(crate) const EXIT_SKIPPED: u8 = 77;
@@ -18,6 +18,8 @@ pub(crate) enum Other {
     Programs(programs::Options),
     /// The default mount beside sshfs over long links, and many mounts of one cluster
     Far(far::Options),
+    /// Copies of trees and large files, as times over GlusterFS with TLS
+    Gluster(gluster::Options),
     /// How costs grow from N to 10 N: names, depth, files, sizes, locks and more
     Growth(growth::Options),
     /// Effects on a mount when replicas crash, lie or return
@@ -43,6 +45,7 @@ pub(crate) fn run(command: Other) -> Result<()> {
         Other::Micro(options) => micro::run(&options),
         Other::Programs(options) => programs::run(&options),
         Other::Far(options) => far::run(&options),
+        Other::Gluster(options) => gluster::run(&options),
         Other::Growth(options) => growth::run(&options),
         Other::Faults(options) => faults::run(&options),
         Other::Rehearse(options) => faults::rehearse::run(&options),

@@ -19,7 +19,8 @@ mod sandbox;
 mod sshfs;
 
 use daemon::subdirectory;
-use gluster::BRICKS;
+use gluster::Transport;
+pub(crate) use gluster::{BRICKS, Volume};
 pub(crate) use mount::PeerMount;
 
 /// Another file system that needs servers.
@@ -50,7 +51,7 @@ impl Peer {
     fn packages(self) -> &'static [&'static str] {
         match self {
             Self::Nfs => &["nfs-ganesha", "nfs-ganesha-vfs", "rpcbind", "iproute2"],
-            Self::Gluster => &["glusterfs-server", "glusterfs-client", "iproute2"],
+            Self::Gluster => &["glusterfs-server", "glusterfs-client", "iproute2", "openssl"],
             Self::Sshfs => &["sshfs", "openssh-server", "openssh-client", "iproute2"],
         }
     }
@@ -134,7 +135,7 @@ impl Peers {
         let version = self.version(peer)?;
         let mount = match peer {
             Peer::Nfs => nfs::mount(parent),
-            Peer::Gluster => gluster::mount(parent),
+            Peer::Gluster => Volume::start(parent, None, Transport::Plain).map(|it| it.mount),
             Peer::Sshfs => sshfs::mount(parent, &subdirectory(parent, "data")?, None),
         }?;
         Ok((mount, peer.describe(&version)))
@@ -153,6 +154,20 @@ impl Peers {
     ) -> Result<(PeerMount, String)> {
         let version = self.version(Peer::Sshfs)?;
         Ok((sshfs::mount(parent, data, Some(hosts))?, Peer::Sshfs.describe(&version)))
+    }
+
+    /// Mounts GlusterFS, which was prepared, with TLS. `hosts` are those of the bricks and of the
+    /// client, if they run on a testbed. Returns the volume and a description.
+    ///
+    /// # Errors
+    /// If it is not available or does not start.
+    pub(crate) fn mount_gluster_with_tls(
+        &self,
+        hosts: Option<[&HostReport; 2]>,
+        parent: &Path,
+    ) -> Result<(Volume, String)> {
+        let description = Peer::Gluster.describe(&self.version(Peer::Gluster)?) + ", with TLS";
+        Ok((Volume::start(parent, hosts, Transport::Tls)?, description))
     }
 
     fn version(&self, peer: Peer) -> Result<String> {

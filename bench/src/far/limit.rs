@@ -42,7 +42,7 @@ pub(super) fn time(
 
 /// Runs scripts with these variables in their environment.
 #[derive(Clone, Debug)]
-pub(super) struct Shell(pub Vec<(&'static str, OsString)>);
+pub(crate) struct Shell(pub Vec<(&'static str, OsString)>);
 
 impl Shell {
     /// Runs `script` in `dir` until a command fails. Returns how long it took; `None` if it was
@@ -76,7 +76,7 @@ impl Shell {
     }
 
     /// As [`time`](Self::time), but it is an error to reach the limit.
-    pub(super) fn run(&self, dir: &Path, script: &str, limit: Duration) -> Result<()> {
+    pub(crate) fn run(&self, dir: &Path, script: &str, limit: Duration) -> Result<()> {
         let time = self.time(dir, script, limit)?;
         time.map(drop).with_context(|| format!("it takes over {limit:?}; raise --limit"))
     }

@@ -109,7 +109,7 @@ pub(super) fn paths(case: &Deployment, name: &str) -> [PathBuf; 2] {
 }
 
 /// Returns the ordered operations of the writer so far.
-pub(super) fn ordered(case: &Deployment) -> Result<f64> {
+pub(crate) fn ordered(case: &Deployment) -> Result<f64> {
     Ok(case.mounts()[0].counters()?.ordered().context("the mount counts no operations")? as f64)
 }
 

@@ -9,6 +9,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail};
+use bftfs_dev::testbed::HostReport;
 use bftfs_dev::wait_until;
 use rustix::process::{Pid, Signal};
 
@@ -159,6 +160,14 @@ pub(super) fn subdirectory(dir: &Path, name: &str) -> Result<PathBuf> {
 /// Builds the words of a command line.
 pub(super) fn words<const N: usize>(words: [&dyn AsRef<OsStr>; N]) -> Vec<OsString> {
     words.into_iter().map(|word| word.as_ref().to_owned()).collect()
+}
+
+/// Makes `command` run in the network of `host`, if one is given.
+pub(super) fn on(host: Option<&HostReport>, command: Vec<OsString>) -> Vec<OsString> {
+    let Some(host) = host else { return command };
+    // By its path: a server's PID namespace does not have the host's process.
+    let network = format!("--net=/proc/{}/ns/net", host.pid);
+    [words([&"nsenter", &network, &"--"]), command].concat()
 }
 
 #[cfg(test)]

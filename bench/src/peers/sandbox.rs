@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::{Context as _, Result};
+use bftfs_dev::testbed::HostReport;
 use nix::sched::{CloneFlags, unshare};
 use rustix::mount::{MountPropagationFlags, mount_bind, mount_change};
 
@@ -16,6 +17,11 @@ pub(super) const ADDRESS: &str = "192.0.2.1";
 const HIDDEN: [&str; 4] = ["/run", "/var/lib/nfs", "/var/lib/glusterd", "/var/log/glusterfs"];
 /// Directories that servers expect in `/run`.
 const EXPECTED: [&str; 5] = ["ganesha", "gluster", "rpcbind", "sshd", "lock"];
+
+/// Returns the address of a server: that of its `host`, if it runs on a testbed.
+pub(super) fn address_of(host: Option<&HostReport>) -> String {
+    host.map_or_else(|| ADDRESS.to_owned(), |host| host.address.to_string())
+}
 
 /// Moves this process, and all that it starts afterwards, into new network and mount namespaces.
 /// Empty directories in `dir` replace those of the machine's own servers.

@@ -1,15 +1,14 @@
 //! sshfs: OpenSSH's server over ext4.
 
-use std::ffi::OsString;
 use std::fs;
 use std::path::Path;
 
 use anyhow::Result;
 use bftfs_dev::testbed::HostReport;
 
-use super::daemon::{Daemon, run, subdirectory, words};
+use super::daemon::{Daemon, on, run, subdirectory, words};
 use super::mount::{How, PeerMount};
-use super::sandbox::ADDRESS;
+use super::sandbox::address_of;
 use crate::local_disk::spread_subdirectories;
 
 const PORT: u16 = 22;
@@ -22,7 +21,7 @@ pub(super) fn mount(
     hosts: Option<[&HostReport; 2]>,
 ) -> Result<PeerMount> {
     let (far, near) = hosts.map(<(_, _)>::from).unzip();
-    let address = far.map_or_else(|| ADDRESS.to_owned(), |host| host.address.to_string());
+    let address = address_of(far);
     let point = subdirectory(parent, "mnt")?;
     spread_subdirectories(data);
     let (host, user) = (parent.join("host"), parent.join("user"));
@@ -43,14 +42,6 @@ pub(super) fn mount(
     let source = format!("root@{address}:{}", data.display());
     let command = words([&"sshfs", &"-f", &"-o", &options, &source, &point]);
     PeerMount::new(point, How::Process(on(near, command)), vec![server])
-}
-
-/// Makes `command` run in the network of `host`, if one is given.
-fn on(host: Option<&HostReport>, command: Vec<OsString>) -> Vec<OsString> {
-    let Some(host) = host else { return command };
-    // By its path: a server's PID namespace does not have the host's process.
-    let network = format!("--net=/proc/{}/ns/net", host.pid);
-    [words([&"nsenter", &network, &"--"]), command].concat()
 }
 
 fn configuration(address: &str, host: &Path, user: &Path) -> String {
