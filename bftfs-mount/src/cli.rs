@@ -50,8 +50,8 @@ pub struct Cli {
     /// allow_other. With write_behind, all changes in directories that only this mount uses return
     /// before the replicas have them, and are lost if it dies or stays away: it is for data that
     /// can be made again, and needs cache=all. With async_append, writes at the end of any file
-    /// return before the replicas have them. With async_write, so do all writes to a new file,
-    /// which are sent at close, at fsync or after a second. All three exclude sync. With snapshot,
+    /// return before the replicas have them. With async_write, so do writes to a new file in any
+    /// mode and with any cache, as they do by default. All three exclude sync. With snapshot,
     /// the mount shows that snapshot, read-only and with the inode numbers of the live files.
     /// uidmap=LOCAL:CLUSTER:COUNT and gidmap=LOCAL:CLUSTER:COUNT map a range of ids of this machine
     /// to one of the cluster, and can be repeated. Other ids show as nobody, and get no access.
