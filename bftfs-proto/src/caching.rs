@@ -58,7 +58,7 @@ pub trait CacheView {
     /// The last key from `first` to `last`, with its result if that is still true.
     fn last_within(&mut self, first: &[u8], last: &[u8]) -> Option<(Bytes, Option<Bytes>)>;
 
-    /// Whether an object is known to be absent from a [new set](Caching::new_set).
+    /// Whether an object is known to be absent from a [set](Caching::whole_set).
     fn lacks(&mut self, _set: Object, _member: Object) -> bool {
         false
     }
@@ -88,10 +88,15 @@ pub trait Caching {
         false
     }
 
-    /// The object of an empty set that an operation has made, such as a directory. One of its
-    /// [known](Self::known) answers must depend on that object. Whatever adds a member must change
-    /// it, and have the member's object in its scope if it has the set's.
-    fn new_set(&self, _operation: &Bytes, _result: &Bytes) -> Option<Object> {
+    /// A set that an operation has made or listed whole, such as a directory: its object, and those
+    /// of its members. A [known](Self::known) answer must depend on the set. Whatever adds a member
+    /// must change it, and have the member's object in its scope if it has the set's.
+    fn whole_set(
+        &self,
+        _operation: &Bytes,
+        _result: &Bytes,
+        _objects: &[Object],
+    ) -> Option<(Object, Vec<Object>)> {
         None
     }
 

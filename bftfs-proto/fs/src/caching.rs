@@ -39,8 +39,13 @@ impl Caching for FileSystem {
         objects::is_delegation(object)
     }
 
-    fn new_set(&self, operation: &Bytes, result: &Bytes) -> Option<Object> {
-        absent::new_directory(operation, result)
+    fn whole_set(
+        &self,
+        operation: &Bytes,
+        result: &Bytes,
+        objects: &[Object],
+    ) -> Option<(Object, Vec<Object>)> {
+        absent::whole_directory(operation, result, objects)
     }
 
     /// Names lead to the attributes of their files, which are kept once for each user. So neither

@@ -26,7 +26,7 @@ use super::calls::Call;
 use super::session::Leaving;
 use super::{Client, ClientOutput};
 
-use self::sets::NewSets;
+use self::sets::Sets;
 
 pub use watch::ChangeWatch;
 
@@ -211,7 +211,7 @@ pub(super) struct Cache {
     bytes_max: usize,
     sponsors: BTreeMap<ReplicaId, Sponsor>,
     answers: Answers,
-    sets: NewSets,
+    sets: Sets,
     /// What the ordered operations may change that are under way.
     changing: BTreeMap<Tag, Scope>,
     /// The last reads that were answered, with the digest of the answer and its keys.
@@ -232,7 +232,7 @@ impl Cache {
     /// Drops everything. A new session asks for new leases.
     fn reset(&mut self, now: Mono) {
         self.answers = Answers::default();
-        self.sets = NewSets::default();
+        self.sets = Sets::default();
         self.answered.clear();
         self.changing.clear();
         self.sponsors.clear();
@@ -260,7 +260,7 @@ impl Client {
             bytes_max,
             sponsors: BTreeMap::new(),
             answers: Answers::default(),
-            sets: NewSets::default(),
+            sets: Sets::default(),
             changing: BTreeMap::new(),
             answered: VecDeque::new(),
             renew_at: self.now,
@@ -283,7 +283,7 @@ impl Client {
         let Some(digest) = call.answer else { return };
         let promises = call.tally.promises(&digest);
         let Some(cache) = self.cache.as_mut().filter(|_| !objects.is_empty()) else { return };
-        let new_set = cache.service.new_set(&call.submission.operation, result);
+        let whole_set = cache.service.whole_set(&call.submission.operation, result, objects);
         let mut keys = Vec::new();
         let known = cache.service.known(&call.submission.operation, result, objects);
         for Known { key, result, objects } in known {
@@ -297,12 +297,12 @@ impl Client {
             cache.answered.pop_front();
         }
         // The answer may be so late that this session has used the set already.
-        if let Some(set) = new_set
+        if let Some((set, members)) = whole_set
             && self.is_current(&promises, &[set])
             && let Some(cache) = &mut self.cache
         {
             let watch = ChangeWatch { era: cache.era, objects: Vec::from([set]), promises };
-            cache.sets.insert(set, watch);
+            cache.sets.insert(set, watch, members);
         }
     }
 

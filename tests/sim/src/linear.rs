@@ -90,8 +90,13 @@ impl<S: Caching> Caching for Marked<S> {
         self.0.hides_others(object)
     }
 
-    fn new_set(&self, operation: &Bytes, result: &Bytes) -> Option<Object> {
-        self.0.new_set(&unmark(operation).1, result)
+    fn whole_set(
+        &self,
+        operation: &Bytes,
+        result: &Bytes,
+        objects: &[Object],
+    ) -> Option<(Object, Vec<Object>)> {
+        self.0.whole_set(&unmark(operation).1, result, objects)
     }
 
     fn known(&self, operation: &Bytes, result: &Bytes, objects: &[Object]) -> Vec<Known> {

@@ -11,6 +11,7 @@
 //! | appends that return at once | `appends.rs` |
 //! | locks | `locks.rs` |
 //! | paths through directories that change | `paths.rs` |
+//! | lookups before creates | `absent.rs` |
 //! | atime updates | `atime.rs` |
 //! | reads, listings and prefetch | `prefetch.rs` |
 //! | callers whose groups are unknown | `groups.rs` |
@@ -20,6 +21,7 @@
 //! Each duty adds methods to [`Step`]. None is entered again while it runs: an answer that is at
 //! hand goes through a queue, unless nothing follows from it.
 
+mod absent;
 mod appends;
 mod atime;
 mod fences;
@@ -142,6 +144,7 @@ pub(super) struct Session {
     locks: locks::Locks,
     atimes: atime::Atimes,
     prefetch: prefetch::Prefetch,
+    misses: absent::Misses,
     pub(super) snapshots: snapshots::Snapshots,
     pub(super) fault: Option<FileFault>,
     pub(super) outputs: VecDeque<FileOutput>,

@@ -1,7 +1,9 @@
-//! Lookups of absent names in a directory that this session has made (decision 0016).
+//! Lookups of absent names in a directory that this session has made or listed (decision 0016).
 //!
 //! The cache knows which names the directory cannot have. That a user would be told so follows from
 //! an earlier lookup of another absent name.
+
+use alloc::vec::Vec;
 
 use bftfs_proto::caching::{CacheView, Known, KnownResult};
 use bftfs_proto::types::Object;
@@ -12,20 +14,34 @@ use crate::call::{Call, Credentials, decode_outcome, encode_call};
 use crate::errno::Errno;
 use crate::files::directory::check_name;
 use crate::objects;
-use crate::operation::{Operation, Outcome, Response};
+use crate::operation::{Operation, Outcome, Response, Touch};
 
 use super::Seen;
 use super::paths::lasting;
 
-/// The directory that an operation has made, unless it is delegated.
-pub(super) fn new_directory(operation: &Bytes, result: &Bytes) -> Option<Object> {
-    let is_mkdir = matches!(
-        Call::decode(operation).ok()?.operation,
-        Operation::Mkdir { .. } | Operation::MkdirDelegated { .. }
-    );
-    let outcome = is_mkdir.then(|| decode_outcome(result))?;
-    let Ok(Ok(Response::Attributes(made))) = outcome else { return None };
-    Some(objects::file(made.ino))
+/// The directory that an operation has made, unless it is delegated, or of which it has listed all
+/// names without attributes. With the objects of those names.
+pub(super) fn whole_directory(
+    operation: &Bytes,
+    result: &Bytes,
+    used: &[Object],
+) -> Option<(Object, Vec<Object>)> {
+    let operation = Call::decode(operation).ok()?.operation;
+    if let Operation::Mkdir { .. } | Operation::MkdirDelegated { .. } = operation
+        && let Ok(Ok(Response::Attributes(made))) = decode_outcome(result)
+    {
+        return Some((objects::file(made.ino), Vec::new()));
+    }
+    // The root of a confined client has another number at the replicas, so they recall nothing
+    // under this one.
+    if let Operation::Readdir { ino, cookie: 0, plus: false, touch: Touch::Never, .. } = operation
+        && used.contains(&objects::file(ino))
+        && let Ok(Ok(Response::Entries { entries, end: true })) = decode_outcome(result)
+    {
+        let names = entries.iter().map(|entry| objects::name(ino, &entry.name));
+        return Some((objects::file(ino), names.collect()));
+    }
+    None
 }
 
 /// The key under which it is kept that a user may search a directory. No name is empty.

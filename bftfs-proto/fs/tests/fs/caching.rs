@@ -106,9 +106,9 @@ impl Cache {
     fn learn(&mut self, host: &Host, call: &Bytes, result: &Bytes, objects: &BTreeSet<u64>) {
         let objects: Vec<Object> = objects.iter().copied().map(Object).collect();
         let known = host.service.known(call, result, &objects);
-        if let Some(set) = host.service.new_set(call, result) {
+        if let Some((set, members)) = host.service.whole_set(call, result, &objects) {
             assert!(known.iter().any(|known| known.objects.contains(&set)), "it is promised");
-            self.1.insert(set, BTreeSet::new());
+            self.1.insert(set, members.into_iter().collect());
         }
         self.0.extend(known.into_iter().map(|known| (known.key.clone(), known)));
     }

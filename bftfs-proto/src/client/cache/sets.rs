@@ -1,9 +1,10 @@
-//! What is absent from sets that this session has made, such as directories (decision 0016).
+//! What is absent from sets that this session has made or listed whole (decision 0016).
 //!
-//! Such a set began empty. While its watch is unbroken, no other session has added to it. So it has
-//! only members that were in the scope of this session's operations, whatever became of those.
+//! While the watch of such a set is unbroken, no other session has added to it. So it has only its
+//! first members, and those in the scope of this session's operations, whatever became of these.
 
 use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
 
 use crate::caching::Scope;
 use crate::types::Object;
@@ -17,19 +18,19 @@ const SET_MEMBERS: usize = 32;
 
 /// The sets by their objects, each with its watch and what may be in it.
 #[derive(Debug, Default)]
-pub(super) struct NewSets {
+pub(super) struct Sets {
     all: BTreeMap<Object, (ChangeWatch, BTreeSet<Object>)>,
     members: usize,
 }
 
-impl NewSets {
-    /// The set was empty when the watch began, and no operation of this session has added to it.
-    pub(super) fn insert(&mut self, set: Object, watch: ChangeWatch) {
+impl Sets {
+    /// The set had these members when the watch began, and this session has added none since.
+    pub(super) fn insert(&mut self, set: Object, watch: ChangeWatch, members: Vec<Object>) {
         if self.members >= MEMBERS_MAX {
             *self = Self::default();
         }
-        self.all.insert(set, (watch, BTreeSet::new()));
-        self.members += SET_MEMBERS;
+        self.members += SET_MEMBERS + members.len();
+        self.all.insert(set, (watch, members.into_iter().collect()));
     }
 
     /// An operation with this scope is sent.

@@ -1,4 +1,4 @@
-//! A mount knows which names are absent from a directory that it has made.
+//! A mount knows which names are absent from a directory that it has made or listed.
 
 use bftfs_fs::{
     Errno, Ino, Operation, Outcome, ROOT, RenameMode, Response, SetAttributes, XattrMode,
@@ -48,6 +48,31 @@ fn only_the_first_lookup_of_an_absent_name_is_sent() {
         assert_eq!(ino(&look(net, maker, top, &name).0), ino(&new));
     }
     assert_eq!(look(net, maker, top, &"x".repeat(256)).0, Err(Errno::ENAMETOOLONG));
+}
+
+/// Makes files as Linux does. Returns how many lookups were sent.
+fn fill(net: &mut Net, mount: usize, parent: Ino, names: &[&'static str]) -> usize {
+    let is_sent = |name: &&&'static str| {
+        let (found, is_cached) = look(net, mount, parent, name);
+        assert_eq!(found, ABSENT);
+        net.open(mount, parent, name);
+        net.run(20 * MILLI);
+        !is_cached
+    };
+    names.iter().filter(is_sent).count()
+}
+
+#[test]
+fn after_two_new_files_the_absent_names_of_an_old_directory_are_known() {
+    let net = &mut Net::new(4);
+    let (maker, other) = (net.default_mount(1), net.mount(2));
+    let old = ino(&net.call(other, mkdir(ROOT, "old")));
+    assert_eq!(fill(net, maker, ROOT, &["a", "b", "c", "d", "e", "f"]), 2);
+    assert_eq!(ino(&look(net, maker, ROOT, "old").0), old);
+    assert!(look(net, maker, ROOT, "c").0.is_ok());
+    let new = ino(&net.call(other, mkdir(ROOT, "new")));
+    assert_eq!(ino(&look(net, maker, ROOT, "new").0), new);
+    assert_eq!(fill(net, maker, ROOT, &["g", "h", "i", "j"]), 2);
 }
 
 #[test]

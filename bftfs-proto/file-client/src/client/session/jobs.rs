@@ -429,6 +429,7 @@ impl Step<'_> {
         {
             self.session.files.note_xattr(*ino, name, value);
         }
+        self.count_miss(&job, &answer);
         match core::mem::replace(&mut job.kind, Kind::Plain) {
             Kind::Plain | Kind::Initialize(_) | Kind::Resolve | Kind::Wait => {
                 if let (Operation::Lookup { parent, name }, Some(found)) =
