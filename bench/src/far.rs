@@ -112,7 +112,7 @@ enum Part {
     Sites,
     /// Write and sync beside a replica that is far, thin or not reached, and with that one off
     Unequal,
-    /// Build in a directory that another mount changes too, also with new files written back
+    /// Build in a directory that another mount changes too, also with -o cache=read
     Shared,
     /// git status, an incremental build and git checkout in a large repository
     Git,
@@ -197,9 +197,9 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     }
     on_testbed(options, &path, &mut report)?;
     if options.has(Part::Mounts) {
-        let [default, async_write] = mounts::drops(options)?;
+        let [default, cache_read] = mounts::drops(options)?;
         report.add("drops", default);
-        report.add("drops_async_write", async_write);
+        report.add("drops_cache_read", cache_read);
         report.add("idle", mounts::idle(options)?);
     }
     say(format_args!("{} rounds", options.rounds));

@@ -55,7 +55,7 @@ const NEW_FILE: &str = r#"
         p $mine, 6, "gh"; p $mine, 0, "ab"; p $mine, 1, "B"; p $mine, 4, "e";
         g $mine, "aB..e.gh";
         sysopen my $other, "b/new", O_RDWR or die;
-        g $other, ""; p $other, 2, "X";
+        g $other, "aB..e.gh"; p $other, 2, "X";
         close $mine or die "close: $!";
         g $other, "aBX.e.gh"'
     [[ $(stat -c %s,%y a/new) == $(stat -c %s,%y b/new) ]]
@@ -67,7 +67,7 @@ const NEW_FILE: &str = r#"
 "#;
 
 #[test]
-fn a_new_file_is_sent_at_its_close_and_only_where_it_was_written() {
+fn a_strict_mount_holds_its_new_file_until_another_opens_it() {
     with_cluster(4, |lab| {
         let mut request = lab.cluster.mount_request("a", MountMode::Strict)?;
         request.extra.push("-oasync_write,actimeo=600,commit=30s".into());

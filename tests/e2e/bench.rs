@@ -126,7 +126,7 @@ mod long {
     }
 
     #[test]
-    fn a_shared_build_takes_fewer_operations_with_async_write() -> Result<()> {
+    fn a_shared_build_takes_fewer_operations_by_default_than_with_cache_read() -> Result<()> {
         let report = run(&["far", "--only=shared", "--rounds=1", "--delay=1ms"])?;
         let line = &report["shared"][1];
         assert_eq!(line["quantity"], "ordered operations");

@@ -60,6 +60,7 @@ mod many_mounts;
 mod mappings;
 mod memory;
 mod mirror;
+mod new_files;
 mod outage;
 mod page;
 mod paths;

@@ -26,8 +26,7 @@ pub(super) const MOUNTS_MAX: i64 = 1000;
 /// The size of each file.
 const FILE_BYTES: usize = 2000;
 /// The name and the option of each kind of mount that puts files into a directory.
-const KINDS: [(&str, Option<&str>); 2] =
-    [("default", None), ("async_write", Some("-oasync_write"))];
+const KINDS: [(&str, Option<&str>); 2] = [("default", None), ("cache=read", Some("-ocache=read"))];
 
 fn client(number: u16) -> String {
     format!("user{number}")

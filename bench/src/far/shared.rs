@@ -1,4 +1,4 @@
-//! A build in a directory that another mount changes too, with and without `-o async_write`.
+//! A build in a directory that another mount changes too, with and without delegated new files.
 //!
 //! It compiles and links Lua in a directory in which a second mount touches a file five times a
 //! second, so that it is not delegated. The sources are on the local disk.
@@ -27,7 +27,7 @@ const CHECK: &str = r#"cmp lua "$SOURCE/../local/lua""#;
 /// Measures both cases on a testbed in `dir`, and prints their table.
 pub(super) fn measure(options: &Options, dir: &Path) -> Result<Vec<Figure>> {
     let dir = dir.join("shared");
-    let wanted = [("default", None, None), ("async_write", None, Some("-oasync_write"))];
+    let wanted = [("cache=read", None, Some("-ocache=read")), ("default", None, None)];
     let (_testbed, names, cases) = retained::start(options, &dir, wanted)?;
     let (source, local) = (dir.join("source"), dir.join("local"));
     Tree::lua().write(&source)?;
