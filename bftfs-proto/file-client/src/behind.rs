@@ -142,7 +142,8 @@ pub(crate) struct Submission {
     bytes: usize,
     how: How,
     since: Mono,
-    /// It sets attributes of a new file, and need not wait for the log.
+    /// It sets attributes of a new file, or is [queued](WriteBehind::queues), and need not wait for
+    /// the log.
     initializes: bool,
     /// It is a write that has found the express lane full.
     has_overflowed: bool,
@@ -223,6 +224,8 @@ pub(crate) struct WriteBehind {
     /// New files are delegated whatever the settings are, and are used without asking whether
     /// their delegations stand.
     pub(crate) async_write: bool,
+    /// The numbers of the handles that [queue their writes](crate::FileClient::queue_writes).
+    pub(crate) queues: BTreeSet<u64>,
     now: Mono,
     /// Delegations by their last numbers.
     held: BTreeMap<Ino, Held>,
@@ -277,6 +280,7 @@ impl WriteBehind {
         Self {
             settings,
             async_write: false,
+            queues: BTreeSet::new(),
             now: Mono(0),
             held: BTreeMap::new(),
             strays: None,

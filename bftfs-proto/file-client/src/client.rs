@@ -101,6 +101,13 @@ impl FileClient {
         self.behind.async_write
     }
 
+    /// For a client that does not delegate, before it opens this handle: if that creates its file,
+    /// the file is delegated, from level 6. Only the writes through such handles return before the
+    /// replicas have them. [`Self::close`] has to follow, even if the open fails.
+    pub fn queue_writes(&mut self, open: OpenId) {
+        self.behind.queues.insert(open.0);
+    }
+
     /// Exempts a handle from [`Self::enable_async_append`].
     pub fn disable_async_append(&mut self, open: OpenId) {
         self.session.disable_async_append(open);
@@ -147,6 +154,7 @@ impl FileClient {
     /// file a second later if it `is_sought`, because a thread has just looked it up.
     pub fn close(&mut self, now: Mono, open: OpenId, is_sought: bool, cache: &dyn AnswerStore) {
         self.step(now, cache, |step| step.close(open, is_sought));
+        self.behind.queues.remove(&open.0);
     }
 
     /// Releases such files at once, unless they are still sought. A statfs waits for them.

@@ -176,9 +176,10 @@ impl WriteBehind {
         }
         // After a loss, calls by such a name would not wait for what is sent again.
         let is_inside = operation.resendable_file().is_some_and(|it| !held.is_named_outside(it));
+        let queues_all = self.settings.delegates || self.async_write;
+        let is_queued = queues_all && matches!(operation, Operation::Write { .. });
         let may = self.settings.write_behind
-            || is_inside
-                && (submission.initializes || matches!(operation, Operation::Write { .. }))
+            || is_inside && (submission.initializes || is_queued)
             || !is_durable(operation)
             || self.breaks(fault_of(operation));
         may && is_carried || self.appends.is_run(submission.ticket)

@@ -83,8 +83,8 @@ impl NewFile {
 
 impl WriteBehind {
     /// Whether this mount asks for delegations of any kind.
-    pub(super) const fn asks_for_delegations(&self) -> bool {
-        self.settings.delegates || self.async_write
+    pub(super) fn asks_for_delegations(&self) -> bool {
+        self.settings.delegates || self.async_write || !self.queues.is_empty()
     }
 
     /// Whether a submission is a create that asks for the delegation of its file.
@@ -92,7 +92,7 @@ impl WriteBehind {
         let Operation::Create { mask, .. } = submission.call.operation else { return false };
         // What `write_behind` loses is not sent again, so it is not extended to other directories.
         let is_wanted = self.async_write || self.settings.delegates && !self.settings.write_behind;
-        is_wanted
+        (is_wanted || submission.initializes)
             && mask & access::WRITE != 0
             && submission.how == How::Ordered
             && self.log.has_lanes != Some(false)

@@ -2,6 +2,7 @@
 
 mod endings;
 mod forgeries;
+mod queues;
 mod random;
 mod retained;
 

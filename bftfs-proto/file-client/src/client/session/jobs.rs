@@ -336,6 +336,13 @@ impl Step<'_> {
             }
             _ => {}
         }
+        if let Kind::Open { open, .. } | Kind::Change(Change { writer: Writer { open, .. }, .. }) =
+            &job.kind
+            && self.behind.queues.contains(&open.0)
+            && let Operation::Create { .. } | Operation::Write { .. } = job.call.operation
+        {
+            self.behind.initializer = Some(job.ticket);
+        }
         if let Some(written) = self.append(&job) {
             return self.conclude(job, Ok(Ok(written)));
         }
