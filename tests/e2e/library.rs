@@ -1,6 +1,7 @@
 //! The library for programs, beside a mount with the default options and a local directory.
 
 mod costs;
+mod large;
 mod locks;
 mod long;
 mod open;

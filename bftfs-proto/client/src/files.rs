@@ -29,6 +29,9 @@ pub use open::OpenOptions;
 
 /// The permissions of a new file.
 const FILE_MODE: u32 = 0o644;
+/// A new file with more bytes is written as a [large](OpenOptions::large) one. That takes up to two
+/// more operations, which a smaller one would not make up for.
+const LARGE_BYTES: usize = 2 << 20;
 /// Reads leave the time of last access alone.
 const TOUCH: Touch = Touch::Never;
 
@@ -253,26 +256,30 @@ impl Files {
 
     fn put(&self, path: &Path, data: &[u8], append: bool) -> Result<(), FileError> {
         let put = || {
-            let ino = self.find_or_create(path, append)?;
+            // A change that has timed out may yet take the name away. Only a create waits for that.
+            let may_look = append && !self.session.connection.files(|it| it.has_late_changes());
+            let ((parent, name), found) = self.place_of_file(path)?;
+            let (mode, exclusive, mask, truncate) = (FILE_MODE, false, access::WRITE, !append);
+            let create = Operation::Create { parent, name, mode, exclusive, mask, truncate };
+            if found.is_none() && data.len() > LARGE_BYTES {
+                let options = OpenOptions::new().write(true).large(true);
+                return self.open_by(path, create, options)?.fill(data, append);
+            }
+            let ino = self.open_or_create(found.filter(|_| may_look), create)?;
             let call = |write| FileCall::Plain(self.call_of(write));
             self.write_parts((ino, 0, append), data, call).map(drop)
         };
         put().map_err(FileError::about("write", path))
     }
 
-    /// The file to write to, which is emptied unless `append` is set.
-    fn find_or_create(&self, path: &Path, append: bool) -> Result<Ino, Cause> {
-        // A change that has timed out may yet take the name away. Only a create waits for that.
-        let may_look = append && !self.session.connection.files(|files| files.has_late_changes());
-        let ((parent, name), found) = self.place_of_file(path)?;
-        let (mode, exclusive, mask, truncate) = (FILE_MODE, false, access::WRITE, !append);
-        if let Some(Attributes { ino, kind: FileType::Regular, .. }) = found.filter(|_| may_look) {
-            match self.ask(Operation::Open { ino, mask, truncate }) {
+    /// The file to write to. One that was `found` takes no ordered operation.
+    fn open_or_create(&self, found: Option<Attributes>, create: Operation) -> Result<Ino, Cause> {
+        if let Some(Attributes { ino, kind: FileType::Regular, .. }) = found {
+            match self.ask(Operation::Open { ino, mask: access::WRITE, truncate: false }) {
                 Err(Cause::Refused(Errno::ESTALE)) => {}
                 opened => return opened.map(|_| ino),
             }
         }
-        let create = Operation::Create { parent, name, mode, exclusive, mask, truncate };
         Ok(attributes_in(self.change(create))?.ino)
     }
 

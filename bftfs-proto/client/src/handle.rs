@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bftfs_config::cluster_file::{ClusterFile, ClusterFileError};
 use bftfs_config::identity::{Identity, IdentityError};
-use bftfs_file_client::{BehindSettings, ClientHost, FileClient};
+use bftfs_file_client::{BehindSettings, BehindStatus, ClientHost, FileClient};
 use bftfs_fs::FileSystem;
 use bftfs_net::clock::nanos;
 use bftfs_net::counters::CounterReport;
@@ -75,6 +75,8 @@ pub struct ClientReport {
     pub operations: ClientStats,
     /// The cache, if there is one.
     pub cache: Option<CacheStats>,
+    /// Delegations, and the changes in them.
+    pub behind: BehindStatus,
     /// Messages.
     pub messages: CounterReport,
 }
@@ -187,7 +189,9 @@ impl ClientHandle {
     #[must_use]
     pub fn report(&self) -> ClientReport {
         let (operations, cache) = self.connection.client(|it| (it.stats(), it.cache_stats()));
-        ClientReport { operations, cache, messages: self.ask(Job::Count).unwrap_or_default() }
+        let behind = self.connection.status();
+        let messages = self.ask(Job::Count).unwrap_or_default();
+        ClientReport { operations, cache, behind, messages }
     }
 
     /// Asks the replicas to close the session, which frees its state there, and disconnects. Waits

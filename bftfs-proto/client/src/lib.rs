@@ -13,10 +13,12 @@
 //! ```
 //!
 //! A large write has up to eight parts under way within the file, and any of them may be written if
-//! it fails. Parts that extend the file are sent one by one, so that none leaves a hole. Large
-//! files are read ahead, and reads use a cache of 64 MiB. [`Files::append`] takes one ordered
-//! operation if the file exists. A call in a directory that is delegated to a mount waits until
-//! that mount has returned it. Special files give EINVAL.
+//! it fails. Parts that extend the file never leave a hole. They travel together, in a mount's
+//! ordered log, if [`Files::write`] or an open for [large](OpenOptions::large) writes has created
+//! the file, and otherwise one by one. So a large file is replaced faster by writing another and
+//! renaming it. Large files are read ahead, and reads use a cache of 64 MiB. [`Files::append`]
+//! takes one ordered operation if the file exists. A call in a directory that is delegated to a
+//! mount waits until that mount has returned it. Special files give EINVAL.
 //!
 //! A call that fails at its deadline may still take effect. So do not repeat an append then, as a
 //! `BufWriter` does. After a restore, `bftfs-certs follow` makes all calls fail with

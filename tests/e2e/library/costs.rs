@@ -13,9 +13,9 @@ use super::{cause, connect};
 use crate::lab::with_cluster;
 use crate::timing::{HUNG, bound};
 
-const MIB: usize = 1 << 20;
+pub(super) const MIB: usize = 1 << 20;
 
-fn random(bytes: usize) -> Vec<u8> {
+pub(super) fn random(bytes: usize) -> Vec<u8> {
     let mut data = vec![0; bytes];
     fastrand::Rng::with_seed(1).fill(&mut data);
     data
@@ -27,7 +27,7 @@ fn reads_under_way(files: &Files) -> u64 {
 }
 
 /// The ordered operations that some calls take.
-fn ordered(files: &Files, calls: impl FnOnce() -> Result<(), FileError>) -> Result<u64> {
+pub(super) fn ordered(files: &Files, calls: impl FnOnce() -> Result<(), FileError>) -> Result<u64> {
     let before = files.report().operations.ordered;
     calls()?;
     Ok(files.report().operations.ordered - before)

@@ -41,6 +41,9 @@ pub struct File {
     options: OpenOptions,
     /// Held during a call that uses it, so that threads do not read or write the same bytes.
     position: Mutex<u64>,
+    /// Held from the first queued part of a write to its sync. Only one sync reports a loss, and
+    /// the parts after that would leave a hole.
+    queue: Mutex<()>,
     is_closed: bool,
 }
 
@@ -52,7 +55,7 @@ impl File {
         options: OpenOptions,
     ) -> Self {
         let (path, position) = (path.to_owned(), Mutex::new(0));
-        Self { files, path, open, ino, options, position, is_closed: false }
+        Self { files, path, open, ino, options, position, queue: Mutex::new(()), is_closed: false }
     }
 
     /// Fills `buffer` from `offset` on. Returns the number of bytes, which is smaller only at the
@@ -123,6 +126,7 @@ impl File {
     /// # Errors
     /// As fsync(2).
     pub fn sync_all(&self) -> Result<(), FileError> {
+        let _turn = self.queue.lock();
         self.attempt("sync", || self.call(FileCall::Sync(self.open)).map(drop))
     }
 
@@ -139,11 +143,17 @@ impl File {
             return Ok(());
         }
         let released = self.release_locks();
-        self.files
-            .session
-            .connection
-            .step(|files, now, cache| files.close(now, self.open, false, cache));
+        self.files.session.close(self.open);
         released
+    }
+
+    /// Writes all of `data` to a [large](OpenOptions::large) file, and closes it. So the delegation
+    /// is returned with the last parts.
+    pub(super) fn fill(mut self, data: &[u8], append: bool) -> Result<(), Cause> {
+        let filled = self.write_queued((0, append), data, || self.release_locks());
+        self.is_closed = true;
+        self.files.session.close(self.open);
+        filled.map(drop)
     }
 
     fn read_part(&self, part: &mut [u8], offset: u64) -> Result<usize, Cause> {
@@ -170,8 +180,35 @@ impl File {
         self.attempt("write", || {
             self.check_writable()?;
             check_offset(offset)?;
-            self.files.write_parts((self.ino, offset, append), data, |write| self.change(write))
+            if !self.options.large {
+                return self.write_parts((offset, append), data);
+            }
+            self.write_queued((offset, append), data, || self.call(FileCall::Sync(self.open)))
         })
+    }
+
+    fn write_parts(&self, (offset, append): (u64, bool), data: &[u8]) -> Result<u64, Cause> {
+        self.files.write_parts((self.ino, offset, append), data, |write| self.change(write))
+    }
+
+    /// The same if parts may end before a quorum has them. `sync` waits for that, also after a
+    /// refusal, so that only a timeout leaves some behind.
+    fn write_queued<T>(
+        &self,
+        place: (u64, bool),
+        data: &[u8],
+        sync: impl FnOnce() -> Result<T, Cause>,
+    ) -> Result<u64, Cause> {
+        let _turn = self.queue.lock();
+        let written = self.write_parts(place, data);
+        let synced = match written {
+            Err(cause @ Cause::NoAnswer(_)) => Err(cause),
+            _ => sync(),
+        };
+        if synced.is_err() {
+            self.files.session.note_late_parts(self.ino);
+        }
+        written.and_then(|end| synced.map(|_| end))
     }
 
     fn change(&self, operation: Operation) -> FileCall {

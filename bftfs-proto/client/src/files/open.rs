@@ -21,6 +21,7 @@ pub struct OpenOptions {
     create: bool,
     create_new: bool,
     mode: Option<u32>,
+    pub(super) large: bool,
 }
 
 impl OpenOptions {
@@ -62,6 +63,16 @@ impl OpenOptions {
     /// The permissions of a file that is created, instead of `0o644`. No umask applies.
     pub fn mode(self, mode: u32) -> Self {
         Self { mode: Some(mode), ..self }
+    }
+
+    /// Expects writes of many mebibytes each. If the open creates the file, these then have several
+    /// parts under way although they extend it. A quorum still has each write when it returns.
+    ///
+    /// For that the file is delegated to this session, from level 6: until it is closed, another
+    /// client uses it, or it is idle for 10 s; a retained one for 1 s. If the program dies
+    /// meanwhile, others wait for some seconds. Threads that share the [`File`] write in turn.
+    pub fn large(self, large: bool) -> Self {
+        Self { large, ..self }
     }
 
     pub(super) fn writes(self) -> bool {
@@ -115,7 +126,11 @@ impl Files {
     ) -> Result<File, Cause> {
         let call = self.call_of(operation);
         let (open, writes) = (self.session.connection.new_handle(), options.writes());
-        let found = attributes_in(self.session.call(FileCall::Open { open, call, writes }))?;
+        if options.large {
+            self.session.connection.files(|files| files.queue_writes(open));
+        }
+        let found = attributes_in(self.session.call(FileCall::Open { open, call, writes }))
+            .inspect_err(|_| self.session.close(open))?;
         Ok(File::new(self.clone(), path, (open, found.ino), options))
     }
 

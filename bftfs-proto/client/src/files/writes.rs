@@ -2,7 +2,9 @@
 //!
 //! The replicas execute the requests that are under way in any order, and a write beyond the end of
 //! a file leaves a hole, which a retained file can never fill. So a part is sent beside earlier
-//! ones only if an answer has shown that the file reaches up to it.
+//! ones only if an answer has shown that the file reaches up to it. For a new file that is
+//! [large](super::OpenOptions::large), the file client gives that answer itself, and sends the
+//! parts in its log, which the replicas execute in order.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -25,6 +27,7 @@ impl Files {
         data: &[u8],
         call: impl Fn(Operation) -> FileCall,
     ) -> Result<u64, Cause> {
+        self.session.await_late_parts()?;
         let bytes = write_bytes_max(&self.who);
         let parts = data.chunks(bytes).zip((offset..).step_by(bytes));
         let size = send_parts(parts, append, |part, offset| {
