@@ -5,6 +5,7 @@ mod forgeries;
 mod queues;
 mod random;
 mod retained;
+mod review;
 
 use bftfs_file_client::{FileCall, OpenId, Rescue};
 use bftfs_fs::history::HistoryChange;
