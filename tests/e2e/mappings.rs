@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use bftfs_dev::{MountGuard, MountMode};
-use rustix::fs::{AtFlags, StatxFlags, copy_file_range, sendfile, statx};
+use rustix::fs::{AtFlags, Mode, OFlags, StatxFlags, copy_file_range, sendfile, statx};
 use rustix::io::{ReadWriteFlags, pwritev2};
 
 use crate::admin::admin;
@@ -165,7 +165,12 @@ fn delegations(mount: &MountGuard) -> Result<u64> {
 /// Changes a directory until the mount has it: side by side, because only the changes within one
 /// second count.
 fn delegate(mount: &MountGuard, directory: &str) -> Result<()> {
-    let create = |number| File::create(at(mount, &format!("{directory}/busy{number}")));
+    let create = |number| {
+        let path = at(mount, &format!("{directory}/busy{number}"));
+        // A file that is made for writing is delegated itself.
+        rustix::fs::open(&path, OFlags::CREATE, Mode::RWXU)?;
+        File::create(path)
+    };
     let files = (0..8).map(create).collect::<Result<Vec<_>, _>>()?;
     until("it is delegated", || {
         thread::scope(|scope| {

@@ -28,7 +28,7 @@ fn a_copied_file_takes_two_operations_in_the_root_and_in_a_retained_directory() 
         let a = lab.mount_with("a", MountMode::default(), &[])?;
         let _b = lab.mount_with("b", MountMode::default(), &[])?;
         let trees = format!(
-            "mkdir cp tar; seq {FILES} | tee >(split -l1 - cp/c) | split -l1 - tar/t; wait $!
+            "mkdir cp tar; seq {FILES} | split -l1 - cp/c; seq {FILES} | split -l1 - tar/t
              (cd tar; tar -cf ../tree.tar *); seq 1000000 >large; tar -cf large.tar large"
         );
         bash(lab, &trees)?;

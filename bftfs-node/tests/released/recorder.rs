@@ -199,6 +199,7 @@ fn scenes_of_level_5(script: &mut Script) {
 fn scenes_of_level_6(script: &mut Script) {
     let of_level_5 = (cluster_id(LEVEL_1.0, 5), 1);
     script.first_scene("two lanes of logs", of_level_5, level6::lanes);
+    script.first_scene("delegated new files", of_level_5, level6::new_files);
     script.first_scene("conditional changes", of_level_5, level6::conditions);
     script.first_scene("records of expired sessions", of_level_5, level6::expired_sessions);
     script.first_scene("locks of expired sessions", of_level_5, level6::expired_locks);

@@ -1,7 +1,10 @@
 //! Scenes that meet rules of level 6 at level 5, and again after the rise.
 
-use bftfs_fs::Errno::{EACCES, EINVAL, EIO, EISDIR, ENOENT, ENOSPC, EOPNOTSUPP, EPERM, ESTALE};
+use bftfs_fs::Errno::{
+    EACCES, EBUSY, EINVAL, EIO, EISDIR, ENOENT, ENOSPC, EOPNOTSUPP, EPERM, ESTALE,
+};
 use bftfs_fs::history::{HistoryChange, HistoryQuestion};
+use bftfs_fs::internals::marked_file;
 use bftfs_fs::{Allocation, Ino, Lane, LockClass, LockKind, Operation, ROOT, Response, Time};
 use bftfs_proto::config::PIPELINE_BATCHES;
 use bftfs_proto::message::Answer;
@@ -47,6 +50,28 @@ pub(super) fn lanes(s: &mut Script) {
             s.expect(is_once, &found);
         }
     }
+}
+
+/// Others wait for a new file until the log that returns it.
+pub(super) fn new_files(s: &mut Script) {
+    let (holder, other) = (s.open(2), s.open(2));
+    let (name, exclusive, truncate) = (bytes("new"), true, false);
+    let make = Operation::CreateDelegated {
+        parent: ROOT,
+        name,
+        mode: 0o644,
+        exclusive,
+        mask: 2,
+        truncate,
+    };
+    s.refuse(holder, EOPNOTSUPP, [make.clone()]);
+    rise(s);
+    let Ok(Response::DelegatedFile(grant)) = s.call(holder, make) else { panic!("no delegation") };
+    let (ino, marked) = (grant.attributes.ino, marked_file(grant.attributes.ino));
+    s.refuse(other, EBUSY, [read(ino, 0, 9)]);
+    s.succeed(holder, [s.log(0, &[holder.encode(write(marked, 0, 9))], &[marked])]);
+    let found = s.call(other, Operation::Getattr { ino });
+    s.expect(matches!(found, Ok(Response::Attributes(it)) if it.size == 9), &found);
 }
 
 pub(super) fn ctime(s: &mut Script, who: Actor, ino: Ino) -> Time {

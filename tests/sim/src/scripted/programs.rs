@@ -81,6 +81,17 @@ impl Net {
         }
     }
 
+    /// Makes a file that is neither open nor delegated, for calls that go past the file client.
+    #[track_caller]
+    pub fn make_file(&mut self, mount: usize, parent: Ino, name: &'static str) -> Ino {
+        let (name, exclusive, truncate) = (name.into(), false, false);
+        let create = Operation::Create { parent, name, mode: 0o644, exclusive, mask: 0, truncate };
+        match self.plain(mount, create) {
+            Ok(Response::Attributes(found)) => found.ino,
+            other => panic!("{other:?}"),
+        }
+    }
+
     /// write(2) with O_APPEND.
     #[track_caller]
     pub fn append(&mut self, Descriptor { mount, open, ino }: Descriptor, text: &'static str) {

@@ -51,7 +51,8 @@ fn an_idle_mount_causes_no_batches_but_its_renewals() {
     let net = &mut Net::new(4);
     let mount = net.default_mount(1);
     net.open(mount, ROOT, "file");
-    net.run(10 * SECOND);
+    // The new file is returned after 10 s.
+    net.run(12 * SECOND);
     let before = net.hosts[0].replica.executed().0;
     net.run(120 * SECOND);
     assert!(net.hosts[0].replica.executed().0 - before <= 8, "{}", net.summary());

@@ -212,7 +212,9 @@ impl<'a> Writer<'a> {
     }
 
     fn new_mode(&self) -> (Operation, Effect) {
-        let (ino, flipped) = (self.file.ino, self.me.kernel().rng.u16(1..=0o777));
+        // Only root can go on without the owner's rights to read and write.
+        let bits = if self.me.kernel().uid == 0 { 0o777 } else { 0o177 };
+        let (ino, flipped) = (self.file.ino, self.me.kernel().rng.u16(1..=bits));
         let mode = Some((FIRST_MODE ^ flipped).into());
         let set = SetAttributes { mode, ..SetAttributes::default() };
         (Operation::Setattr { ino, set, open: false }, (Part::Mode(ino), Some(flipped.into())))

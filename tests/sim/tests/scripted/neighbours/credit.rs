@@ -42,7 +42,7 @@ fn batches_of_an_earlier_view_use_no_credit() {
 /// So many mounts of as many clients, away from the replicas. The first has the place 1.
 fn writers(sites: Sites, count: u32) -> (Scene, Ino) {
     let mut scene = Scene::new(false);
-    let file = scene.net.open(LOGGER, ROOT, "data").ino;
+    let file = scene.net.make_file(LOGGER, ROOT, "data");
     for id in FIRST..FIRST + count {
         let (name, key) = (format!("user{id}"), Some(key(100 + id).public()));
         let record = RegisteredClient { name, key, rule: Some(Rule::default()) };
@@ -105,7 +105,7 @@ fn small_writes_of_many_mounts_fill_a_long_link() {
 fn small_writes_over_a_thin_uplink_hold_up_no_logger() {
     for (kib, depth) in [(60, 1), (15, 8), (60, 8)] {
         let mut scene = Scene::new(false);
-        let file = scene.net.open(LOGGER, ROOT, "data").ino;
+        let file = scene.net.make_file(LOGGER, ROOT, "data");
         let mount = scene.net.mount(USER);
         scene.spread(Sites::new(20, 20), &[2, 0]);
         let ended = scene.beside(10, depth, |net, _| net.submit(mount, write(file, 0, kib << 10)));

@@ -78,7 +78,7 @@ fn a_copy_at_a_site_without_a_replica_does_not_hold_up_a_logger() {
 fn a_lossy_laptop_does_not_hold_up_a_logger_while_a_backup_is_down() {
     let (mut scene, mut sites) = (Scene::new(false), Sites::new(20, 100).with_far(AWAY, 150));
     let laptop = scene.net.default_mount(USER);
-    let file = scene.net.open(laptop, ROOT, "data").ino;
+    let file = scene.net.make_file(laptop, ROOT, "data");
     sites.lost_percent = 10;
     scene.spread(sites, &[2, AWAY]);
     scene.run(2 * SECOND);

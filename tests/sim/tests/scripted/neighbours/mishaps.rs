@@ -152,7 +152,7 @@ fn the_first_key_of_a_client_that_was_admitted_again_deposes_no_primary() {
 /// A laptop keeps 32 large writes under way, and one replica does not get them.
 fn beside_a_laptop(down: Option<u32>, is_cut: fn(&Packet) -> bool) {
     let mut scene = Scene::new(false);
-    let file = scene.net.open(LOGGER, ROOT, "data").ino;
+    let file = scene.net.make_file(LOGGER, ROOT, "data");
     let laptop = scene.net.mount(USER);
     scene.spread(Sites::new(20, 20), &[2, AWAY]);
     scene.is_cut = is_cut;

@@ -83,7 +83,7 @@ fn a_dry_run_with_extreme_numbers_leaves_nothing_behind() {
 fn skips_block(lies: bool) -> bool {
     let net = &mut Net::new(4);
     let mount = net.default_mount(1);
-    let (ino, digest) = (net.open(mount, ROOT, "file").ino, value_digest(&[7; 5000]));
+    let (ino, digest) = (net.make_file(mount, ROOT, "file"), value_digest(&[7; 5000]));
     net.run(SECOND);
     net.lose(|it| it.concerns(3));
     net.call(mount, write(ino, 0, 5000)).unwrap();

@@ -56,7 +56,7 @@ impl Scene {
         let mut net = Net::new(4);
         net.default_mount(1);
         net.plain(LOGGER, admit(100 + USER, Some(Rule { read_only, ..Rule::default() }))).unwrap();
-        let log = net.open(LOGGER, ROOT, "log").ino;
+        let log = net.make_file(LOGGER, ROOT, "log");
         net.run(3 * SECOND);
         let (is_cut, call, waits) = (|_: &Packet| false, (0, None), Vec::new());
         let (pause, recalls) = (200 * MILLI, [0; 4]);

@@ -18,7 +18,7 @@ const WRITES: u64 = 16;
 /// A mount at a site of its own, and a file for it.
 fn writer(sites: Sites) -> (Scene, bftfs_fs::Ino) {
     let mut scene = Scene::new(false);
-    let file = scene.net.open(LOGGER, ROOT, "data").ino;
+    let file = scene.net.make_file(LOGGER, ROOT, "data");
     assert_eq!(scene.net.mount(USER), WRITER);
     scene.spread(sites, &[2, AWAY]);
     (scene, file)
