@@ -99,8 +99,11 @@ impl Executor for Ordered<'_> {
             writer.resume_making(ino);
         }
         let refused = contents && reach.is_shared() && writer.reader().is_disk_scarce();
-        let outcome =
-            if refused { Err(Errno::ENOSPC) } else { writer.charged(&call.operation, change) };
+        let outcome = if refused {
+            Err(Errno::ENOSPC)
+        } else {
+            writer.charged(call.operation.charged_file(), change)
+        };
         if sweeps {
             writer.sweep();
         }

@@ -19,7 +19,7 @@ use crate::layout::{COOKIE_FIRST, COOKIE_SELF};
 use crate::objects::{self, atime, delegation, file, name, rights};
 use crate::operation::{Operation, Outcome, Response, Touch};
 use crate::service::FileSystem;
-use crate::sessions::new_files::unmarked_file;
+use crate::sessions::delegation::unmarked_file;
 
 impl Caching for FileSystem {
     fn key(&self, operation: &Bytes) -> Option<Bytes> {

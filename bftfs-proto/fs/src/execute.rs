@@ -125,10 +125,12 @@ impl Operation {
                 fs.where_named(ino, |fs| fs.setattr(ino, set, open))
             }),
             Self::Create { parent, ref name, mode, exclusive, mask, truncate } => {
-                on.change(|fs| fs.create((parent, name), mode, (exclusive, mask, truncate), false))
+                on.change(|fs| fs.create(parent, name, mode, exclusive, mask, truncate))
             }
             Self::CreateDelegated { parent, ref name, mode, exclusive, mask, truncate } => {
-                on.change(|fs| fs.create((parent, name), mode, (exclusive, mask, truncate), true))
+                let create =
+                    |fs: &mut Writer<'_>| fs.create(parent, name, mode, exclusive, mask, truncate);
+                on.change(|fs| fs.create_delegated(parent, create))
             }
             Self::Mknod { parent, ref name, kind, mode, rdev } => {
                 on.change(|fs| fs.mknod(parent, name, kind, mode, rdev))

@@ -20,12 +20,12 @@ pub use crate::policy::{WARNING_NANOS, WARNINGS};
 pub use crate::replay::{LOG_STEPS_MAX, affected_files};
 pub use crate::rules::Admitted;
 pub use crate::sessions::delegation::{
-    DELEGATIONS_MAX, NUMBERS_AT_ONCE, UNSENT_BYTES_MAX, new_top, swap_next_number,
+    DELEGATIONS_MAX, NUMBERS_AT_ONCE, UNSENT_BYTES_MAX, marked_file, new_top, swap_next_number,
+    unmarked_file,
 };
 pub use crate::sessions::home::{TURN_NANOS, USED_NANOS};
 pub use crate::sessions::locks::FileLocks;
 pub use crate::sessions::locks::custody::LockTable;
-pub use crate::sessions::new_files::{marked_file, unmarked_file};
 pub use crate::sessions::ranges::Ranges;
 pub use crate::sessions::records::{ANSWER_BLOCKS, DelegatedRecord, continuation, decode_records};
 pub use crate::state::{Circumstances, Delegated, Reach, limit};

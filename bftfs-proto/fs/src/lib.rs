@@ -55,8 +55,8 @@ pub use inspect::{inspect, statistics};
 pub use level::{LEVEL, LevelOf, agreed_level, claimed_level, level_report};
 pub use operation::{
     AdminLogEntry, AdminRequest, Allocation, COPY_BYTES_MAX, Capacity, ClosedClient,
-    DirectoryEntry, DiskSpace, IdRange, Lane, Lock, LockClass, LockKind, LockQuestion, Logged,
-    OPERATION_STEPS_MAX, Operation, Outcome, RANGES_MAX, READ_BYTES_MAX, READDIR_BYTES_MAX,
+    DirectoryEntry, DiskSpace, FileGrant, IdRange, Lane, Lock, LockClass, LockKind, LockQuestion,
+    Logged, OPERATION_STEPS_MAX, Operation, Outcome, RANGES_MAX, READ_BYTES_MAX, READDIR_BYTES_MAX,
     RELEASES_MAX, RUNS_MAX, Readmission, RegisteredClient, RenameMode, Response, Rule,
     SetAttributes, Sought, Touch, WRITE_BYTES_MAX, XattrMode, access, masked,
 };
@@ -67,5 +67,4 @@ pub use sessions::delegation::{
 pub use sessions::locks::{
     FILE_LOCKS_MAX, LockNudge, SESSION_LOCKS_MAX, SESSION_WAITS_MAX, nudged_owner,
 };
-pub use sessions::new_files::FileGrant;
 pub use stall::{AwaitedFiles, awaited_file};

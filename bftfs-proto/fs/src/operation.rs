@@ -55,7 +55,9 @@ pub use history::{
     History, HistoryChange, HistoryQuestion, LegalHold, NameVersion, RetainedDirectory, Retention,
     RetentionTerms, Schedule, Searched, SnapshotInfo, SubtreeAdmission,
 };
-pub use reply::{AdminLogEntry, AdminRequest, Capacity, DirectoryEntry, Outcome, Response};
+pub use reply::{
+    AdminLogEntry, AdminRequest, Capacity, DirectoryEntry, FileGrant, Outcome, Response,
+};
 pub use requests::{EndedRequest, Ending};
 pub use reservations::{Balance, Reservation};
 
@@ -749,8 +751,8 @@ pub enum Operation {
         first: u64,
         /// The operations, in order.
         entries: Vec<Logged>,
-        /// The delegations that the session returns after that. That of one file has the highest
-        /// bit set in its number.
+        /// The delegations that the session returns after that. Here and in the calls, the number
+        /// of a file that is delegated by itself has the highest bit set.
         returned: Vec<Ino>,
         /// The encoded calls, one after the other.
         #[serde(skip)]

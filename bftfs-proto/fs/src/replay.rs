@@ -20,9 +20,8 @@ use crate::operation::{
 };
 use crate::rules::Admitted;
 use crate::sessions::delegation::{
-    Delegation, Holder, NUMBERS_AT_ONCE, UNSENT_BYTES_MAX, of_file, swap_next_number,
+    Delegation, Holder, NUMBERS_AT_ONCE, UNSENT_BYTES_MAX, of_file, swap_next_number, unmarked_file,
 };
-use crate::sessions::new_files::unmarked_file;
 use crate::sessions::ranges;
 use crate::state::{Circumstances, Delegated, Reach, Writer, limit};
 
@@ -68,7 +67,8 @@ impl Writer<'_> {
         let has_budget = has(self.tree, Feature::Budgets);
         let granted = self.tree.uncounted(|| self.reader().granted_rule());
         let must_stop = has_budget && !self.tree.uncounted(|| self.is_entitled_to_all());
-        let mut is_short = !self.reader().has_room(0) || must_stop;
+        let can_pay = self.reader().can_pay_for_files(self.client);
+        let is_short = !self.reader().has_room(0) || must_stop || !can_pay;
         if !is_short {
             holder.spare = UNSENT_BYTES_MAX;
         }
@@ -99,7 +99,7 @@ impl Writer<'_> {
             let outcome = if is_broken {
                 Err(Errno::ESTALE)
             } else if has_budget {
-                self.replay_within((&call, &granted), &mut holder, &mut is_short)
+                self.replay_within((&call, &granted), &mut holder, is_short)
             } else {
                 self.replay_at_level_1(&call, holder.last, is_short.then_some(&mut holder.spare))
             };
@@ -160,6 +160,7 @@ impl Writer<'_> {
     /// holder could hide a change behind a time that a snapshot has seen.
     fn last_change(&self, call: &Bytes) -> Time {
         let Ok(mut call) = Call::decode(call) else { return Time::default() };
+        self.unmark(&mut call.operation);
         self.tree.uncounted(|| {
             let files = affected_files(self.tree, &mut call.operation).into_iter();
             let inodes = files.filter_map(|ino| layout::load(self.tree, &layout::inode_key(ino)));
@@ -185,19 +186,19 @@ impl Writer<'_> {
     }
 
     /// Executes a logged operation under the rule of its grant, and takes its bytes from `spare`.
-    /// While there is room for all holders, it may take more. It may leave its payer short.
+    /// While there is room for all holders, it may take more.
     fn replay_within(
         &mut self,
         (call, rule): (&Bytes, &Rule),
         Holder { last: time, spare, .. }: &mut Holder,
-        is_short: &mut bool,
+        is_short: bool,
     ) -> Outcome {
         let mut decoded = Call::decode(call).map_err(|_| Errno::EOPNOTSUPP)?;
         if !decoded.operation.may_be_logged() || !has_operation(self.tree, &decoded.operation) {
             return Err(Errno::EOPNOTSUPP);
         }
         let charge = charge(&decoded.operation, call.len());
-        if *is_short && charge > *spare {
+        if is_short && charge > *spare {
             return Err(Errno::ENOSPC);
         }
         let (last, delegation) = self.delegation_of(&mut decoded.operation)?;
@@ -215,10 +216,11 @@ impl Writer<'_> {
             let budget = (charge, *spare);
             let (outcome, taken) =
                 execute_within(fs.tree, &circumstances, admitted, budget, fs.nudges);
-            // Mounts of release da18de4 count only the charge. The rest matters for the quota.
-            let taken = if fs.reader().has_quota_for_holders() { charge } else { taken };
+            // Mounts of release da18de4 count only the charge. The rest matters for the quota,
+            // and for the reservation of a file.
+            let is_free = fs.reader().has_quota_for_holders() && !delegation.is_file();
+            let taken = if is_free { charge } else { taken };
             *spare = spare.saturating_sub(taken);
-            *is_short |= delegation.is_file() && !fs.reader().can_pay_for_log(fs.client, top);
             outcome
         })
     }
@@ -244,10 +246,11 @@ impl Writer<'_> {
         &self,
         operation: &mut Operation,
     ) -> Result<(Ino, Delegation), Errno> {
+        let is_of_file = self.unmark(operation);
         let files = operation.files().ok_or(Errno::EINVAL)?;
         let first = files.first().ok_or(Errno::EINVAL)?;
         let (last, delegation) = self.reader().delegation(*first).ok_or(Errno::ESTALE)?;
-        if delegation.session != self.session {
+        if delegation.session != self.session || delegation.is_file() != is_of_file {
             return Err(Errno::ESTALE);
         }
         let end = ranges::end(self.tree, last, delegation.next);
@@ -256,6 +259,17 @@ impl Writer<'_> {
         }
         operation.only_touch();
         Ok((last, delegation))
+    }
+
+    /// Takes the marks off those numbers in a logged operation whose files are delegated by
+    /// themselves. Returns whether there are any. No other delegation has a marked number.
+    fn unmark(&self, operation: &mut Operation) -> bool {
+        let unmark = |has_any, ino: &mut Ino| {
+            let file = unmarked_file(*ino).filter(|file| of_file(self.tree, *file).is_some());
+            *ino = file.unwrap_or(*ino);
+            has_any || file.is_some()
+        };
+        operation.inos().fold(false, unmark)
     }
 
     pub(crate) fn circumstances(&self, now: Time) -> Circumstances {

@@ -95,7 +95,12 @@ fn unwrapped(call: &Bytes) -> Vec<Operation> {
         operation
     {
         let calls = entries.iter().map(|it| data.split_to(data.len().min(it.bytes as usize)));
-        return calls.filter_map(|call| Some(Call::decode(&call).ok()?.operation)).collect();
+        let decode = |call| {
+            let mut operation = Call::decode(&call).ok()?.operation;
+            operation.inos().for_each(|ino| *ino = delegation::unmarked_file(*ino).unwrap_or(*ino));
+            Some(operation)
+        };
+        return calls.filter_map(decode).collect();
     }
     [operation.split_at().map_or(operation, |(_, read)| read)].into()
 }

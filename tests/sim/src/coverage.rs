@@ -104,7 +104,7 @@ branches! {
     ReadAhead "read-ahead" "A mount reads ahead.",
     AppendedAtOnce "appended-at-once" "A write to an undelegated file takes no time.",
     AppendLost "append-lost" "A logger's file lacks records that were acknowledged.",
-    WrittenAtOnce "written-at-once" "A write to a new file in no delegated directory takes no time.",
+    WrittenAtOnce "written-at-once" "A write to a new file of its own takes no time.",
     SentAgain "sent-again" "A change that was unsent when its session ended is in the cluster.",
     AnsweredByRecord "answered-by-record" "A call whose reply was lost succeeds after that end.",
     OutlastedSleep "outlasted-sleep" "A change is in the cluster after a long sleep of its mount.",

@@ -107,9 +107,12 @@ impl WriteBehind {
         let is_stray = self.strays.as_mut().is_some_and(|strays| strays.remove(&held.number()));
         // The replicas have then revoked that file, or the answer to its return is on its way.
         let overlaps = self.held.keys().any(|ino| *ino != last && held.ranges.contains(*ino));
+        let is_file = held.file.is_some() && self.asks_for_delegations();
         self.held.insert(last, held);
         let has_room = self.terms.short_at.is_none_or(|short_at| short_at < asked_at);
-        let is_kept = self.may_hold() && has_room && !is_stray && !overlaps;
+        // A first create may overtake the question for the budget, which its first write needs.
+        let may_hold = self.may_hold() || is_file && self.terms.is_asking && self.is_clear();
+        let is_kept = may_hold && has_room && !is_stray && !overlaps;
         if !is_kept {
             self.give_back(last);
         }

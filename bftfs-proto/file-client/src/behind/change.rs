@@ -35,9 +35,18 @@ fn ordered_with(held: &Held, operation: &mut Operation, waits: bool) -> Vec<Ino>
     files
 }
 
-/// What the log carries in place of the submission's call: a wider write, or one that stands in.
-fn logged_instead(call: &Call, widened: Option<Operation>, stands_in: bool) -> Option<Call> {
-    let operation = widened.or_else(|| stands_in.then(|| call.operation.clone()))?;
+/// What the log carries in place of the submission's call: a wider write, one that stands in, or
+/// one that marks its file as delegated by itself.
+fn logged_instead(
+    held: &Held,
+    call: &Call,
+    widened: Option<Operation>,
+    stands_in: bool,
+) -> Option<Call> {
+    let is_file = held.file.is_some();
+    let mut operation =
+        widened.or_else(|| (stands_in || is_file).then(|| call.operation.clone()))?;
+    operation.inos().filter(|_| is_file).for_each(|ino| *ino = held.number());
     Some(Call { credentials: call.credentials.clone(), operation })
 }
 
@@ -55,7 +64,7 @@ impl WriteBehind {
             return self.leave_to_replicas(last, submission);
         };
         let stands_in = discriminant(&call.operation) != discriminant(&submission.call.operation);
-        let widened = logged_instead(&call, widened, stands_in);
+        let widened = logged_instead(held, &call, widened, stands_in);
         let bytes = widened.as_ref().map_or(submission.bytes, Call::encoded_len);
         // The replicas would refuse it in the log, and all changes after it.
         if bytes > CALL_BYTES_MAX || !call.operation.may_be_logged() {

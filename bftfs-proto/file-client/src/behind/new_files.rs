@@ -6,7 +6,7 @@
 use alloc::vec::Vec;
 
 use bftfs_fs::history::{HOLE_BYTES_MAX, RETENTION_XATTR};
-use bftfs_fs::internals::{DELEGATIONS_MAX, Inode};
+use bftfs_fs::internals::Inode;
 use bftfs_fs::{DirectoryEntry, Errno, FileGrant, Ino, Operation, Outcome, Response, access};
 use bftfs_proto::client::{Failure, How};
 use bftfs_proto::types::Mono;
@@ -20,7 +20,7 @@ const RETAINED_IDLE_NANOS: u64 = 1_000_000_000;
 /// The same for any other file. If this mount died, its readers would have to wait.
 const IDLE_NANOS: u64 = 10_000_000_000;
 /// Files leave the other half of a session's delegations to directories.
-const FILES_MAX: usize = DELEGATIONS_MAX as usize / 2;
+const FILES_MAX: usize = 32;
 
 /// What a delegation of one file has besides.
 #[derive(Debug)]

@@ -13,7 +13,7 @@ use super::answers::outcome_of;
 use super::ending::Ending;
 use super::held::Held;
 use super::log::{LANES, Sent};
-use super::{Request, WriteBehind, home_of};
+use super::{Request, WriteBehind};
 
 /// The answer to a log in either form.
 #[derive(Clone, Copy)]
@@ -35,7 +35,8 @@ impl WriteBehind {
                 done.map(Held::number).chain(strays).take(DELEGATIONS_MAX as usize).collect()
             };
             // Programs may know numbers of files in a stray that the replicas never saw.
-            let is_stray = |top| unmarked_file(top).is_none() && home_of(held, top).is_none();
+            let is_known = |top| held.values().any(|held| held.top() == top);
+            let is_stray = |top| unmarked_file(top).is_none() && !is_known(top);
             let has_losses = |top| is_stray(top) && self.terms.has_budget();
             let number = |top: Ino| Ino(top.0 + u64::from(has_losses(top)));
             let (sent, operation) = self.log.send((lane, &self.settings), returned, number);
@@ -154,12 +155,10 @@ impl WriteBehind {
             strays.remove(&top);
         }
         // A stray may have become known meanwhile.
-        let is_done = |last: &Ino| {
-            let held = self.held.get(last);
-            held.is_some_and(|held| held.is_returning && held.until <= self.log.first())
+        let is_done = |_: &Ino, held: &mut Held| {
+            held.number() == top && held.is_returning && held.until <= self.log.first()
         };
-        let last = unmarked_file(top).or_else(|| self.home_of(top)).filter(is_done);
-        let Some(held) = last.and_then(|last| self.held.remove(&last)) else { return };
+        let Some((_, held)) = self.held.extract_if(.., is_done).next() else { return };
         let directory = held.directory_of_file();
         held.waiting.into_iter().for_each(|submission| self.again(submission, known));
         directory.into_iter().for_each(|directory| self.wish(directory));

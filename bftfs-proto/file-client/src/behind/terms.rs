@@ -18,7 +18,7 @@ pub(super) struct Terms {
     pub(super) clock: Clock,
     /// When the replicas were last asked, and whether they have not answered yet.
     asked: Option<Mono>,
-    is_asking: bool,
+    pub(super) is_asking: bool,
     /// When the replicas last said that room is short. A grant from before brings no budget.
     pub(super) short_at: Option<Mono>,
     /// A log that was given up may still reach the replicas. It must find no delegation there.

@@ -2,10 +2,10 @@
 
 mod endings;
 mod forgeries;
+mod meetings;
 mod queues;
 mod random;
 mod retained;
-mod review;
 
 use bftfs_file_client::{FileCall, OpenId, Rescue};
 use bftfs_fs::history::HistoryChange;

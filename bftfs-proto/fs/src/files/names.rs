@@ -131,22 +131,21 @@ impl Writer<'_> {
         self.make(parent, name, New { target, ..New::of(FileType::Symlink, 0o777) })
     }
 
-    /// open(2) with `O_CREAT`. If it `delegates`, the session may get a new file to itself.
+    /// open(2) with `O_CREAT`.
     pub(crate) fn create(
         &mut self,
-        (parent, name): (Ino, &[u8]),
+        parent: Ino,
+        name: &[u8],
         mode: u32,
-        (exclusive, mask, truncate): (bool, u8, bool),
-        delegates: bool,
+        exclusive: bool,
+        mask: u8,
+        truncate: bool,
     ) -> Outcome {
         let made = if self.reader().refuses_new_open(parent, mask, self.now) {
             self.reader().find_free(parent, name).and(Err(Errno::EPERM))
         } else {
             self.mknod(parent, name, FileType::Regular, mode, 0)
         };
-        if let (Ok(Response::Attributes(made)), true) = (&made, delegates) {
-            return self.delegate_file(*made);
-        }
         if made != Err(Errno::EEXIST) || exclusive {
             return made;
         }

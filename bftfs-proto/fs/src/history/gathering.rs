@@ -1,6 +1,6 @@
 //! Before a snapshot, an administrator has the holders send their changes, and watches who has.
 //!
-//! The replicas wait for nothing and recall nothing, so a paused mount loses nothing.
+//! The replicas neither await nor recall a directory, so a paused mount keeps it.
 
 use alloc::collections::BTreeSet;
 

@@ -17,7 +17,7 @@
 //! making     35 ino                   Making: what the maker of a retained file may still do
 //!            35 ino 0                 empty: this file from O_TMPFILE is frozen when it is linked
 //!            35 ino 1                 the turn that began with its last release or closing
-//!            35 ino 2                 the client that may send its writes again, and until what age
+//!            35 ino 2                 the client that may still complete it, and until what age
 //! authors    37 ino 0                 LastRun: who has added the last bytes of a retained file
 //!            37 ino number            AuthorRun: an earlier one, counted from 1
 //! reserved   38                       the bytes, inodes and memory that all reservations have left

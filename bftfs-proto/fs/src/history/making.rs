@@ -176,6 +176,7 @@ impl Writer<'_> {
     /// Its maker has no more rights to a file than others.
     pub(crate) fn end_making(&mut self, ino: Ino) {
         self.tree.remove(&keys::making(ino));
+        self.tree.change_uncounted(|tree| _ = tree.remove(&keys::interrupted(ino)));
     }
 
     /// This session has ended.
@@ -189,8 +190,10 @@ impl Writer<'_> {
     /// This session has closed a file.
     pub(crate) fn finish(&mut self, ino: Ino) {
         if let Some((making, _)) = self.reader().making(ino)
-            && making.session == Some(self.session)
+            && (making.session == Some(self.session)
+                || self.reader().interrupted_maker(ino) == Some(self.client))
         {
+            self.tree.change_uncounted(|tree| _ = tree.remove(&keys::interrupted(ino)));
             self.save_making(ino, Making { session: None, ..making });
         }
     }

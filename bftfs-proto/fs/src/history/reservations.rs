@@ -5,6 +5,7 @@
 //! 3. A payer is charged what its change has added, before any garbage is removed. So spending
 //!    takes nothing from others, except for one operation that overdraws.
 //! 4. A new file stays delegated only while its payer has the room of each holder that it pays for.
+//!    Its log is never refused here: with less, that room is not renewed (`replay.rs`).
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -29,8 +30,6 @@ pub const BALANCE_MAX: i64 = 1 << 52;
 const _: () = assert!(BALANCE_MAX.unsigned_abs().checked_mul(RESERVATIONS_MAX as u64).is_some());
 /// The bytes of a holder's room for each byte of memory that its payer must have.
 const BYTES_PER_MEMORY: u64 = 256;
-/// The memory by which a log may overdraw, because its holder counts only bytes.
-const LOG_OVERDRAFT_BYTES: i64 = 4 << 20;
 
 impl Balance {
     /// Its parts, with 0 for those that are overdrawn.
@@ -97,9 +96,9 @@ fn used(tree: &Tree) -> ([u64; 3], bool) {
 }
 
 impl Reader<'_> {
-    fn payer(&self, client: ClientId, operation: &Operation) -> Option<Reservation> {
+    fn payer(&self, client: ClientId, file: Option<Ino>) -> Option<Reservation> {
         let may_pay = |_: &_| self.reach.has_retention() && self.tree.contains(keys::RESERVED);
-        let ino = operation.charged_file().filter(may_pay)?;
+        let ino = file.filter(may_pay)?;
         // A file from `O_TMPFILE` is not retained yet, and its directory may be gone.
         let top = self.retained_top(self.rule.subtree.unwrap_or(ino)).or_else(|| {
             let inode: Inode = layout::load(self.tree, &layout::inode_key(ino))?;
@@ -113,7 +112,7 @@ impl Reader<'_> {
         of(Some(client)).or_else(|| of(None))
     }
 
-    /// Rule 4: the delegated files of a payer, if it lacks the room for their holders and `another`.
+    /// Rule 4: the delegated files of a payer that lacks the room of their holders and `another`.
     fn unfunded_files(
         &self,
         payer: &Reservation,
@@ -139,6 +138,17 @@ impl Reader<'_> {
             let payer = self.retained_top(ino).and_then(|top| self.reservation_of(client, top));
             payer.is_none_or(|payer| self.unfunded_files(&payer, Some(self.session)).is_none())
         })
+    }
+
+    /// The same for all files that it holds.
+    pub(crate) fn can_pay_for_files(&self, client: ClientId) -> bool {
+        let can_pay = || {
+            let own =
+                self.delegated_files(None).into_iter().filter(|it| it.session == self.session);
+            let tops: BTreeSet<_> = own.filter_map(|file| self.retained_top(file.top)).collect();
+            tops.into_iter().all(|top| self.can_pay_for_log(client, top))
+        };
+        self.tree.uncounted(|| !self.tree.contains(keys::RESERVED) || can_pay())
     }
 
     /// Makes the statistics of the whole file system show the room that this client has.
@@ -169,23 +179,21 @@ impl Reader<'_> {
 }
 
 impl Writer<'_> {
-    /// Makes a change, and charges it to its payer if it has one.
+    /// Makes a change, and charges it to the payer of this file if it has one.
     pub(crate) fn charged(
         &mut self,
-        operation: &Operation,
+        file: Option<Ino>,
         change: impl FnOnce(&mut Self) -> Outcome,
     ) -> Outcome {
-        let Some(payer) = self.tree.uncounted(|| self.reader().payer(self.client, operation))
-        else {
+        let Some(payer) = self.tree.uncounted(|| self.reader().payer(self.client, file)) else {
             return change(self);
         };
         let Reservation { top, client, set, left: old } = payer;
-        // Some changes ask for no room, and still take a little.
-        let overdraft = if self.reach.is_shared() { 0 } else { LOG_OVERDRAFT_BYTES };
-        if old.bytes < 0 || old.inodes < 0 || old.memory_bytes < -overdraft {
-            return Err(Errno::ENOSPC);
-        }
         if self.reach.is_shared() {
+            // Some changes ask for no room, and still take a little.
+            if old.parts().iter().any(|part| *part < 0) {
+                return Err(Errno::ENOSPC);
+            }
             let reader = self.reader();
             let files = self.tree.uncounted(|| reader.unfunded_files(&payer, None));
             reader.refuse_for(&files.unwrap_or_default())?;

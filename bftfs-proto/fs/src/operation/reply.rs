@@ -12,7 +12,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::attributes::{Attributes, FileType, Ino, Statistics, Time};
 use crate::errno::Errno;
-use crate::sessions::new_files::FileGrant;
 
 use super::{
     AuthorRun, EndedRequest, History, Lock, NameVersion, Operation, RegisteredClient, Reservation,
@@ -326,6 +325,21 @@ impl Response {
             | Self::Expired(_) => false,
         }
     }
+}
+
+/// What the holder of a new file has to know.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FileGrant {
+    /// The attributes of the file.
+    pub attributes: Attributes,
+    /// The ACL that it has inherited.
+    pub acl: Option<Bytes>,
+    /// The rule of the client.
+    pub rule: Rule,
+    /// Whether it lies below a retained directory.
+    pub is_retained: bool,
+    /// Whether that is append-only, so that a release finishes the file.
+    pub is_append_only: bool,
 }
 
 /// A change that administrators have made.

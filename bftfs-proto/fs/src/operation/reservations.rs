@@ -44,7 +44,6 @@ impl Operation {
     pub(crate) const fn charged_file(&self) -> Option<Ino> {
         match *self {
             Self::Create { parent: ino, .. }
-            | Self::CreateDelegated { parent: ino, .. }
             | Self::Mknod { parent: ino, .. }
             | Self::Mkdir { parent: ino, .. }
             | Self::MkdirDelegated { parent: ino, .. }
@@ -60,7 +59,9 @@ impl Operation {
             | Self::Removexattr { ino, .. }
             | Self::Allocate { ino, .. }
             | Self::Copy { target: ino, .. } => Some(ino),
-            Self::Null
+            // It charges its create, but not its grant.
+            Self::CreateDelegated { .. }
+            | Self::Null
             | Self::Lookup { .. }
             | Self::Getattr { .. }
             | Self::Access { .. }

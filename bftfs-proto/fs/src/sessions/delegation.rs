@@ -34,7 +34,6 @@ use crate::layout::{self, HOLDERS_KEY, Inode, ROOM_KEY, SUPERBLOCK_KEY, Superblo
 use crate::level::{Feature, has};
 use crate::objects;
 use crate::operation::{DiskSpace, Operation, Outcome, Response};
-use crate::sessions::new_files::marked_file;
 use crate::sessions::ranges::{belongs, in_first};
 use crate::state::{Delegated, Reach, Reader, Writer, limit};
 
@@ -59,6 +58,9 @@ pub(crate) const EXCUSED_NANOS_MAX: u64 = 2 * VIEW_TIMEOUT_NANOS_MAX;
 /// The longest time that others wait for a delegation while the replicas work, in nanoseconds.
 /// Waits for cold blocks prolong it.
 pub const WANTED_NANOS_MAX: u64 = RETURN_NANOS_MAX + EXCUSED_NANOS_MAX;
+/// Marks the number of a file that is delegated by itself, in nudges and logs. These may come late,
+/// when the file is part of a delegated directory.
+const FILE_MARK: u64 = 1 << 63;
 
 /// A delegation. Its key has the last number of the first range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -178,6 +180,18 @@ pub(crate) fn wanted(tree: &Tree) -> impl Iterator<Item = Wanted> {
     all(tree).filter_map(|(_, Delegation { top, session, since, wanted, .. })| {
         wanted.map(|_| Wanted { top, session, since: since.to_wall() })
     })
+}
+
+/// What stands for a file that is delegated by itself, in a nudge or a log.
+#[must_use]
+pub const fn marked_file(ino: Ino) -> Ino {
+    Ino(ino.0 | FILE_MARK)
+}
+
+/// The file that such a number stands for. `None` if it has no mark.
+#[must_use]
+pub fn unmarked_file(number: Ino) -> Option<Ino> {
+    (number.0 & FILE_MARK != 0).then_some(Ino(number.0 & !FILE_MARK))
 }
 
 /// Encodes the nudge for a delegation.
@@ -411,6 +425,7 @@ impl Writer<'_> {
         self.has_room_for_grant(holder)
             && holder.delegations < DELEGATIONS_MAX
             && (holder.delegations == 0 || self.reader().has_granted_rule())
+            && (holder.delegations == 0 || self.reader().can_pay_for_files(self.client))
     }
 
     /// Whether there is room for this session as a holder, which no other operation waits for.

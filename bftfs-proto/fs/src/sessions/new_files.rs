@@ -9,7 +9,6 @@ use alloc::vec::Vec;
 use bftfs_proto::types::Wall;
 use bftfs_state::Tree;
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 
 use crate::attributes::{Attributes, Ino};
 use crate::errno::Errno;
@@ -17,32 +16,16 @@ use crate::files::acl::AclKind;
 use crate::files::xattr::xattr_bytes;
 use crate::layout::{self, COOKIE_FIRST, Dentry, FILES_WANTED_KEY, Inode, Superblock, mark};
 use crate::objects;
-use crate::operation::{Outcome, Response, Rule};
+use crate::operation::{FileGrant, Outcome, Response};
 use crate::sessions::delegation::{self, Delegation, new_top, recall};
 use crate::state::{Reader, Writer};
 
-/// Marks the number of a delegated file in nudges and returns. They may come late, and the same
-/// number can then mean a directory with losses ([`crate::Operation::Log`]).
-const FILE_MARK: u64 = 1 << 63;
 /// A file that inherits a longer ACL is not delegated, so that the answer stays small.
 const ACL_BYTES_MAX: usize = 1 << 10;
 /// How long no file is delegated after a change had to wait for such files, in nanoseconds.
 const WANTED_NANOS: u64 = 5_000_000_000;
-
-/// What the holder of a new file has to know.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FileGrant {
-    /// The attributes of the file.
-    pub attributes: Attributes,
-    /// The ACL that it has inherited.
-    pub acl: Option<Bytes>,
-    /// The rule of the client.
-    pub rule: Rule,
-    /// Whether it lies below a retained directory.
-    pub is_retained: bool,
-    /// Whether that is append-only, so that a release finishes the file.
-    pub is_append_only: bool,
-}
+/// The most files that one operation recalls. One that waits for them is repeated.
+const RECALLS_MAX: usize = 1024;
 
 impl FileGrant {
     /// Puts the file and its name into the holder's tree.
@@ -63,18 +46,6 @@ impl FileGrant {
     }
 }
 
-/// What stands for the delegation of this file in a nudge or a return.
-#[must_use]
-pub const fn marked_file(ino: Ino) -> Ino {
-    Ino(ino.0 | FILE_MARK)
-}
-
-/// The file that such a number stands for. `None` if it is that of a directory.
-#[must_use]
-pub fn unmarked_file(number: Ino) -> Option<Ino> {
-    (number.0 & FILE_MARK != 0).then_some(Ino(number.0 & !FILE_MARK))
-}
-
 impl Reader<'_> {
     /// The delegated files, or only those below this retained directory.
     pub(crate) fn delegated_files(&self, below: Option<Ino>) -> Vec<Delegation> {
@@ -87,14 +58,31 @@ impl Reader<'_> {
 
     /// EBUSY unless there are none of these files. Their holders are then asked for them.
     pub(crate) fn refuse_for(&self, files: &[Delegation]) -> Result<(), Errno> {
-        files.iter().for_each(|file| self.tree.note_read(objects::refusal(file.top).0));
+        let recalled = files.iter().take(RECALLS_MAX);
+        recalled.for_each(|file| self.tree.note_read(objects::refusal(file.top).0));
         if files.is_empty() { Ok(()) } else { Err(Errno::EBUSY) }
     }
 }
 
 impl Writer<'_> {
-    /// Delegates the file that a create has just made, if there is room for what may follow.
-    pub(crate) fn delegate_file(&mut self, attributes: Attributes) -> Outcome {
+    /// Has a file created in `parent`, and delegates it if it is new. Its reservation pays only for
+    /// the file: nothing would give back what the records of the delegation take.
+    pub(crate) fn create_delegated(
+        &mut self,
+        parent: Ino,
+        create: impl FnOnce(&mut Self) -> Outcome,
+    ) -> Outcome {
+        let before = self.reader().superblock().used_inodes;
+        match self.charged(Some(parent), create)? {
+            Response::Attributes(made) if self.reader().superblock().used_inodes > before => {
+                self.delegate_file(made)
+            }
+            opened => Ok(opened),
+        }
+    }
+
+    /// Delegates a new file, if there is room for what may follow.
+    fn delegate_file(&mut self, attributes: Attributes) -> Outcome {
         let (reader, ino) = (self.reader(), attributes.ino);
         let holder = reader.holder().unwrap_or_default();
         let acl = reader.value(&layout::xattr_key(ino, AclKind::Access.name()))?;
@@ -130,7 +118,7 @@ impl Writer<'_> {
 
     /// Asks for the files below a retained directory, without waiting for them.
     pub(crate) fn recall_files(&mut self, below: Ino) {
-        for file in self.reader().delegated_files(Some(below)) {
+        for file in self.reader().delegated_files(Some(below)).into_iter().take(RECALLS_MAX) {
             recall(self.tree, file.top, file, Some(self.now), self.nudges);
         }
     }

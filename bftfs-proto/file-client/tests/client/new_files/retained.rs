@@ -208,6 +208,7 @@ fn a_holder_returns_its_file_when_its_own_log_leaves_the_reservation_short() {
     assert_eq!(change_history(&mut rig, reserve(UNSENT_BYTES_MAX + 1000)), DONE);
     let file = create_with(&mut rig, audit, "f", 0o644);
     rig.call(0, write(file, 0, [1; 1000])).unwrap();
-    assert!(rig.files(0).owns(file.ino));
+    assert_eq!((rig.call(0, file.sync()), rig.files(0).owns(file.ino)), (DONE, true));
+    put(&mut rig, file, &[(1000, "a")]);
     assert_eq!((rig.call(0, file.sync()), rig.files(0).owns(file.ino)), (DONE, false));
 }

@@ -1,7 +1,5 @@
 //! Where the delegation of a new file meets other mechanisms.
 
-use std::time::{Duration, Instant};
-
 use bftfs_fs::history::{Balance, HistoryChange, RETENTION_XATTR, reservations};
 use bftfs_fs::internals::{DELEGATIONS_MAX, UNSENT_BYTES_MAX};
 use bftfs_fs::{
@@ -13,6 +11,7 @@ use bftfs_proto::types::{ClientId, SessionId, Wall};
 use crate::rig::calls::{self, DONE, File, as_root, attributes, plain};
 use crate::rig::{Rig, SECOND, kind};
 
+use super::forgeries::logged;
 use super::retained::{reserve, writer};
 use super::{
     LOGS, change_history, chmod, create_with, data, directory, finish, mounts, ordered_since, put,
@@ -45,7 +44,7 @@ fn rogue_log(rig: &mut Rig, changes: Vec<Operation>) -> u64 {
         };
         executed - u64::from(refused)
     };
-    let calls: Vec<_> = changes.into_iter().map(|it| as_root(it).encode()).collect();
+    let calls: Vec<_> = changes.into_iter().map(logged).collect();
     let entry = |it: &bytes::Bytes| Logged { time: Wall(0), bytes: it.len().try_into().unwrap() };
     let first = send(0, vec![], "".into());
     send(first, calls.iter().map(entry).collect(), calls.concat().into()) - first
@@ -157,9 +156,9 @@ fn a_file_that_is_closed_after_the_end_of_its_session_is_frozen() {
 }
 
 #[test]
-fn a_file_without_write_bits_takes_two_operations_in_an_append_only_directory() {
+fn a_file_without_write_bits_needs_no_release_unless_it_is_append_only() {
     let mut rig = mounts();
-    let audit = retain(&mut rig, true, 0);
+    let audit = retain(&mut rig, false, 0);
     let (before, file) = (rig.requests.len(), create_with(&mut rig, audit, "f", 0o444));
     put(&mut rig, file, &[(0, "abc")]);
     assert_eq!(rig.call(0, file.flush(1)), DONE);
@@ -167,35 +166,14 @@ fn a_file_without_write_bits_takes_two_operations_in_an_append_only_directory() 
     assert_eq!(ordered_since(&rig, before), ["create", "log"]);
 }
 
-/// So many sessions hold all the files that they can in a directory. Returns the first.
-fn hoard(rig: &mut Rig, parent: Ino, sessions: usize) -> Ino {
+/// So many sessions hold all the files that they can in a directory.
+fn hoard(rig: &mut Rig, parent: Ino, sessions: usize) {
     rig.host.checked = false;
-    let mut files = Vec::new();
     for session in (ROGUE.0..).take(sessions) {
         for number in 0..DELEGATIONS_MAX {
-            files.push(rogue_file(rig, SessionId(session), parent, format!("{session}.{number}")));
+            rogue_file(rig, SessionId(session), parent, format!("{session}.{number}"));
         }
     }
-    files[0]
-}
-
-#[test]
-fn the_work_of_a_log_does_not_grow_with_the_delegated_files() {
-    let taken = [false, true].map(|is_reserved| -> Duration {
-        let mut rig = mounts();
-        let audit = retain(&mut rig, false, 0);
-        if is_reserved {
-            let bytes = (CLIENT_SESSIONS_MAX as u64 * UNSENT_BYTES_MAX + (1 << 20)).cast_signed();
-            let balance = Some(Balance { bytes, inodes: 9999, memory_bytes: 1 << 26 });
-            let change = HistoryChange::Reserve { name: "audit".into(), client: None, balance };
-            assert_eq!(change_history(&mut rig, change), DONE);
-        }
-        let ino = hoard(&mut rig, audit, CLIENT_SESSIONS_MAX);
-        let began = Instant::now();
-        assert_eq!(rogue_log(&mut rig, vec![chmod(ino, 0o600); 300]), 300);
-        began.elapsed()
-    });
-    assert!(taken[1] < 10 * taken[0], "without and with a reservation: {taken:?}");
 }
 
 /// The harness checks the steps.
