@@ -1,6 +1,7 @@
 //! Shares a [`ClientHost`] between the threads that make calls and its driver.
 
 mod outputs;
+mod promises;
 
 use std::collections::HashMap;
 use std::fmt;
@@ -21,6 +22,8 @@ use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::unnested::unnested;
+
+use self::promises::PromiseGuard;
 
 /// The pause between two looks whether everything was returned before the end.
 const LEAVE_PAUSE: Duration = Duration::from_millis(5);
@@ -65,6 +68,7 @@ struct State<A: ?Sized> {
     listener: Option<mpsc::Sender<ClientEvent>>,
     /// Takes what is left of lost changes.
     rescuer: Option<Box<dyn Fn(Box<Rescue>) + Send>>,
+    promise_guard: Option<PromiseGuard>,
     /// When the driver comes next.
     driver_due: Mono,
     /// Since when a quorum is missing, as far as the log has been told.
@@ -97,6 +101,7 @@ impl<A: AgreementClient + Send + 'static> Connection<A> {
             on_stopped_user: None,
             listener: None,
             rescuer: None,
+            promise_guard: None,
             driver_due: Mono(u64::MAX),
             logged_wait: None,
             is_superseded: false,
@@ -140,6 +145,9 @@ impl<A: AgreementClient + Send + ?Sized + 'static> Connection<A> {
         let (mut state, now) = self.lock();
         input(&mut state.host, now);
         let mut work = outputs::take(&mut state, |host| host.poll_output(now));
+        if let State { promise_guard: Some(guard), host, .. } = &mut *state {
+            guard.sift(&mut work.for_links, &|watch| host.client.is_unbroken(now.mono, watch));
+        }
         outputs::log_quorum(&mut state, now.mono);
         let due = state.host.poll_timeout();
         state.driver_due = due.unwrap_or(Mono(u64::MAX));

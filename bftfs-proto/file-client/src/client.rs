@@ -78,6 +78,12 @@ impl FileClient {
         self.session.snapshots.has(ino)
     }
 
+    /// The snapshot that a file is in, and the replicas' number for the file.
+    #[must_use]
+    pub fn snapshot_of(&self, ino: Ino) -> Option<(u64, Ino)> {
+        self.session.snapshots.origin(ino)
+    }
+
     /// From now on, a [`FileCall::Change`] that writes at the end of an undelegated file ends at
     /// once, with the attributes that it is expected to leave. This client's other calls on the
     /// file wait for it, as do a sync of the root and the release of locks that it held then. A

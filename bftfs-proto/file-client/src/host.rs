@@ -6,7 +6,7 @@ use alloc::collections::VecDeque;
 use core::cell::RefCell;
 
 use bftfs_fs::internals::{encode_call, holds};
-use bftfs_fs::{Attributes, Call, Credentials, Operation, Response, decode_outcome};
+use bftfs_fs::{Attributes, Call, Credentials, Ino, Operation, Response, decode_outcome};
 use bftfs_proto::caching::CacheView;
 use bftfs_proto::client::{ChangeWatch, Client, ClientInput, ClientOutput, How};
 use bftfs_proto::types::{Mono, Now};
@@ -160,6 +160,15 @@ impl<A: AgreementClient + ?Sized> ClientHost<A> {
         let (result, watch) = self.client.watch(&getattr)?;
         let Ok(Ok(Response::Attributes(kept))) = decode_outcome(&result) else { return None };
         ((kept.ctime, kept.size) == (seen.ctime, seen.size)).then_some(watch)
+    }
+
+    /// A watch that is broken before any answer about the snapshot of this file changes. It is that
+    /// of the file's attributes, if the cache has them for `who`.
+    pub fn watch_snapshot(&self, who: &Credentials, ino: Ino) -> Option<ChangeWatch> {
+        let (snapshot, ino) = self.files.snapshot_of(ino)?;
+        let getattr = encode_call(who, &Operation::Getattr { ino }.at(snapshot)?);
+        let (result, watch) = self.client.watch(&getattr)?;
+        matches!(decode_outcome(&result), Ok(Ok(_))).then_some(watch)
     }
 
     /// Whether the session is being closed. The file client's requests then get no result.

@@ -105,6 +105,12 @@ impl Snapshots {
         self.numbers.only.is_some() || is_of_snapshots(ino)
     }
 
+    /// `None` for a live file, and for a directory that lists snapshots.
+    pub(in crate::client) fn origin(&self, ino: Ino) -> Option<(u64, Ino)> {
+        let (snapshot, ino) = self.numbers.origin(ino)?;
+        Some((snapshot?, ino))
+    }
+
     /// The name of the real entries that programs do not see in this directory.
     pub(super) fn hidden_in(&self, ino: Ino) -> Option<&Bytes> {
         self.directory.as_ref().filter(|_| !self.has(ino))
