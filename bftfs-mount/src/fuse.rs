@@ -23,6 +23,7 @@ mod read_replies;
 mod refresh;
 mod replies;
 mod revalidation;
+mod snapshots;
 mod submounts;
 mod unlocks;
 mod writes;
@@ -46,6 +47,7 @@ use interrupts::Interrupts;
 use page_cache::PageCache;
 use read_replies::ReadReplies;
 use refresh::Refresher;
+use snapshots::Snapshots;
 use unlocks::Unlocks;
 
 /// Inode numbers are never reused.
@@ -79,6 +81,7 @@ pub struct Fuse {
     stats: Arc<Stats>,
     kernel: Kernel,
     refresher: Arc<Refresher>,
+    snapshots: Arc<Snapshots>,
     unlocks: Unlocks,
     read_replies: ReadReplies,
     interrupts: Interrupts,
@@ -105,6 +108,7 @@ impl Fuse {
         let (kernel, (interrupts, page_cache, indexes)) = (Kernel::default(), Default::default());
         Self {
             refresher: Refresher::start(volume.clone(), kernel.clone()),
+            snapshots: Snapshots::new(volume.clone(), kernel.clone()),
             volume,
             stats,
             kernel,
@@ -123,12 +127,12 @@ impl Fuse {
     }
 }
 
-/// Negotiates capabilities and limits with the kernel.
-fn configure(config: &mut KernelConfig, policy: Policy) {
+/// Negotiates capabilities and limits with the kernel. It `keeps_all` files of a mounted snapshot.
+fn configure(config: &mut KernelConfig, policy: Policy, keeps_all: bool) {
     let acl = policy.kernel_checks.then_some(InitFlags::FUSE_POSIX_ACL);
     // Each read from the page cache then asks for the attributes. But the kernel also drops all
     // pages at each new mtime, even if a mapping has caused it, and that loses reads into them.
-    let asks = policy.page_cache.then_some(InitFlags::FUSE_AUTO_INVAL_DATA);
+    let asks = (policy.page_cache || keeps_all).then_some(InitFlags::FUSE_AUTO_INVAL_DATA);
     for capability in CAPABILITIES.into_iter().chain(acl).chain(asks) {
         if let Err(missing) = config.add_capabilities(capability) {
             debug!("this kernel has no {missing:?}");

@@ -27,6 +27,7 @@ impl<'a> Mappings<'a> {
             let busy = busy.clone();
             kernel.write_back(INodeNo(ino.0), move || drop(busy));
         }
+        kernel.snapshots.drop_all(busy);
         Self { kernel, fetching, failed: Vec::new() }
     }
 

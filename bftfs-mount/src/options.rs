@@ -293,7 +293,7 @@ impl MountOptions {
     /// The policy for lookups and reads.
     #[must_use]
     pub fn policy(&self, mode: Mode) -> Policy {
-        let policy = Policy::from(mode);
+        let policy = Policy { is_shared: self.allow_other, ..Policy::from(mode) };
         let touch = if self.read_only { Touch::Never } else { policy.touch };
         let touch_directories = if self.diratime { touch } else { Touch::Never };
         let (plus, kernel_checks) = (self.rdirplus, self.default_permissions);

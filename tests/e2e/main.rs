@@ -78,6 +78,7 @@ mod scripts;
 mod seal;
 mod sharing;
 mod small_disk;
+mod snapshot_caches;
 mod snapshots;
 mod stalls;
 mod testbed;

@@ -104,7 +104,7 @@ impl Volume {
     }
 
     /// Credentials for a call that needs no permission.
-    pub(super) fn last_credentials(&self, process: Requester) -> Credentials {
+    pub(crate) fn last_credentials(&self, process: Requester) -> Credentials {
         if !self.ids().has(process.uid, process.gid) {
             // The client's rule would refuse it fstat(2). The map has the mount's own ids.
             let own = Requester { pid: 0, uid: geteuid().as_raw(), gid: getegid().as_raw() };

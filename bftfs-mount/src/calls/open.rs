@@ -142,6 +142,11 @@ impl Volume {
         self.session().ask(who, Operation::Getattr { ino: parent }, call, next);
     }
 
+    /// The user who has opened a file.
+    pub(crate) fn opener(&self, handle: u64) -> Result<Credentials, Error> {
+        Ok(self.inner.handles.get(handle)?.who.clone())
+    }
+
     /// Closes a file. The replicas are told in the background, if they have to be.
     pub fn release(&self, handle: u64) {
         if let Some(file) = self.inner.handles.remove(handle) {

@@ -84,6 +84,12 @@ impl Volume {
         is_of_snapshots(ino) || self.connection().files(|files| files.is_in_snapshot(ino))
     }
 
+    /// Whether the kernel has been told that everybody may search this directory.
+    pub(crate) fn may_all_search(&self, ino: Ino) -> bool {
+        const SEARCH: u16 = 0o111;
+        self.inner.known.removed(ino).is_some_and(|it| !it.has_xattrs && it.mode & SEARCH == SEARCH)
+    }
+
     fn is_directory(&self, ino: Ino) -> bool {
         ino == ROOT || self.inner.known.has(ino)
     }

@@ -24,6 +24,8 @@ pub struct Policy {
     pub kernel_checks: bool,
     /// Whether files use the kernel's page cache.
     pub page_cache: bool,
+    /// Whether other users than the one who mounts may use the file system.
+    pub is_shared: bool,
     /// The most pieces of a file that are fetched ahead of a program.
     pub pieces_ahead: usize,
 }
@@ -43,6 +45,7 @@ impl From<Mode> for Policy {
             plus: false,
             kernel_checks: false,
             page_cache: false,
+            is_shared: false,
             pieces_ahead: ReadPolicy::default().pieces_ahead,
         }
     }

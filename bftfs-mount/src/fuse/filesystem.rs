@@ -28,12 +28,13 @@ use crate::stats::Kind;
 
 impl Filesystem for Fuse {
     fn init(&mut self, _request: &Request, config: &mut KernelConfig) -> io::Result<()> {
-        configure(config, self.volume.policy());
+        configure(config, self.volume.policy(), self.snapshots.keep_all());
         self.page_cache = PageCache::negotiate(config, self.volume.policy());
         Ok(())
     }
 
     fn destroy(&self) {
+        self.kernel.snapshots.end();
         let ended = self.ended.lock().take();
         ended.into_iter().for_each(|ended| ended());
     }
@@ -51,11 +52,11 @@ impl Filesystem for Fuse {
         let (kernel, volume) = (self.kernel.clone(), self.volume.clone());
         let indexes = is_index(name.as_bytes()).then(|| self.indexes.clone());
         let (place, asked) = (place(parent, name), Instant::now());
-        let sought = place.clone();
+        let (sought, lifetime) = (place.clone(), self.snapshots.name_lifetime(&place));
         let answer = move |result: Result<Attributes, Errno>| match result {
             Ok(attributes) => {
                 indexes.inspect(|indexes| indexes.found(attributes.ino));
-                replies::entry(&volume, reply, place, &attributes, asked);
+                replies::entry(&volume, reply, (place, lifetime), &attributes, asked);
             }
             Err(errno) => {
                 if errno.code() == Errno::ENOENT.code() {
@@ -84,7 +85,12 @@ impl Filesystem for Fuse {
             return self.stat_visited(&visit, reply);
         }
         let request = &Asked::of(request, ino, of);
-        let call = |asked| self.stating(ino, self.attr(request, Kind::Getattr, asked, reply));
+        let covered = self.snapshots.covering(process(request), ino, of);
+        let call = |asked| {
+            let call =
+                self.stating(ino, self.attr(request, Kind::Getattr, (asked, covered), reply));
+            if of.is_some() { self.snapshots.before_read(ino, call) } else { call }
+        };
         // A read from the page cache asks for nothing else.
         if of.is_some_and(|handle| self.volume.has_unusable_pages(handle.0)) {
             return call(Instant::now()).finish(Err(Error::IO));
@@ -101,7 +107,8 @@ impl Filesystem for Fuse {
         reply: ReplyStatx,
     ) {
         let request = &Asked::of(request, ino, None);
-        let call = |asked| self.stating(ino, self.statx_of(request, asked, reply));
+        let covered = self.snapshots.covering(process(request), ino, None);
+        let call = |asked| self.stating(ino, self.statx_of(request, (asked, covered), reply));
         self.stat(process(request), ino, call);
     }
 
@@ -115,7 +122,7 @@ impl Filesystem for Fuse {
         reply: ReplyAttr,
     ) {
         let request = &Asked::of(request, ino, handle);
-        let call = self.attr(request, Kind::Setattr, Instant::now(), reply);
+        let call = self.attr(request, Kind::Setattr, (Instant::now(), None), reply);
         let (size, changes) = (changes.size, convert::changes(&changes));
         let call = self.changing([ino], call);
         let call = if size.is_some() {
@@ -252,7 +259,7 @@ impl Filesystem for Fuse {
         let request = &Asked::of(request, ino, None);
         let how = self.page_cache.open(self.indexes.contains(Ino(ino.0)), flags);
         let keeps_pages = !how.truncate && self.volume.is_mapped(ino.0);
-        self.open_file(request, ino, OpenHow { keeps_pages, ..how }, reply);
+        self.open_file(request, ino, (OpenHow { keeps_pages, ..how }, flags), reply);
     }
 
     fn create(
@@ -412,6 +419,7 @@ impl Filesystem for Fuse {
             return reply.ok();
         }
         let request = &Asked::of(request, ino, Some(handle));
+        self.snapshots.closed(ino, handle);
         self.release_file(ino, handle);
         self.empty(request, Kind::Release, reply).finish(Ok(()));
     }

@@ -11,6 +11,7 @@ use tracing::warn;
 
 use super::last_pages::LastPages;
 use super::own_calls;
+use super::snapshots::SnapshotRecords;
 use crate::mount_table;
 use crate::sentinel::Sentinel;
 
@@ -25,6 +26,7 @@ pub(crate) struct Kernel {
     device: Arc<OnceLock<String>>,
     sentinel: Arc<OnceLock<Sentinel>>,
     pub(crate) last_pages: LastPages,
+    pub(crate) snapshots: SnapshotRecords,
 }
 
 impl Kernel {
@@ -130,7 +132,9 @@ impl Kernel {
         let mount = self.mount.get().filter(|_| !self.last_pages.is_ending());
         let sent = mount.map(|(_, notifier)| notifier.inval_inode(node, -1, 0));
         if let Some(Err(error)) = &sent {
-            warn!("inode {node:?}: stat may show old attributes for the time of actimeo: {error}");
+            warn!(
+                "inode {node:?}: stat may show old attributes until their lifetime ends: {error}"
+            );
         }
         sent.is_some_and(|sent| sent.is_ok())
     }

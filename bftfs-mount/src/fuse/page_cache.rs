@@ -2,7 +2,8 @@
 //!
 //! Before Linux 6.6 only such a file can be mapped with `MAP_SHARED`. But its reads and writes are
 //! not atomic, and a read may be stale if it races with another. So by default only the index of an
-//! SQLite database in WAL mode does, which is mapped and never read.
+//! SQLite database in WAL mode does, which is mapped and never read. Files of snapshots never
+//! change, and follow `snapshots.rs`.
 
 use fuser::{FopenFlags, InitFlags, KernelConfig, OpenFlags};
 use tracing::warn;

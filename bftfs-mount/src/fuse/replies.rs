@@ -13,6 +13,7 @@ use fuser::{
 
 use super::asked::Asked;
 use super::interrupts::is_repeatable;
+use super::snapshots::Covered;
 use super::{Fuse, GENERATION, convert, page_cache};
 use crate::calls::{Node, OpenHow, Place, Requester, Volume};
 use crate::session::{Completion, Error};
@@ -57,11 +58,11 @@ pub(super) fn place(parent: INodeNo, name: &OsStr) -> Place {
     (Node(parent.0), Bytes::copy_from_slice(name.as_bytes()))
 }
 
-/// Tells the kernel what a name stands for.
+/// Tells the kernel what a name stands for. It may keep the name at least for `lifetime`.
 pub(super) fn entry(
     volume: &Volume,
     reply: ReplyEntry,
-    place: Place,
+    (place, lifetime): (Place, Duration),
     attributes: &Attributes,
     asked: Instant,
 ) {
@@ -69,7 +70,7 @@ pub(super) fn entry(
     if let Some(mut paths) = volume.paths() {
         paths.found(attributes.ino, Some(&place));
     }
-    let of_name = volume.attribute_cache().named(&place, attributes, asked);
+    let of_name = volume.attribute_cache().named(&place, attributes, asked).max(lifetime);
     // fuser takes the node from the attributes. If it is not their number, stat(2) asks again.
     let ino = INodeNo(volume.node(place, attributes).0);
     let is_exact = ino.0 == attributes.ino.0;
@@ -123,7 +124,7 @@ impl Fuse {
     ) -> Completion<Attributes> {
         let (volume, Node(parent), asked) = (self.volume.clone(), place.0, Instant::now());
         let call = self.call(request, kind, move |result| match result {
-            Ok(attributes) => entry(&volume, reply, place, &attributes, asked),
+            Ok(attributes) => entry(&volume, reply, (place, Duration::ZERO), &attributes, asked),
             Err(errno) => reply.error(errno),
         });
         self.changing([INodeNo(parent)], call)
@@ -160,7 +161,7 @@ impl Fuse {
         &self,
         request: &Asked<'_>,
         kind: Kind,
-        asked: Instant,
+        (asked, covered): (Instant, Option<Covered>),
         reply: ReplyAttr,
     ) -> Completion<Attributes> {
         let volume = self.volume.clone();
@@ -172,6 +173,7 @@ impl Fuse {
                 }
                 volume.known().seen(&attributes);
                 let lifetime = volume.attribute_cache().told(&attributes, asked);
+                let lifetime = covered.map_or(lifetime, Covered::tell);
                 reply.attr(&lifetime, &convert::attributes(&volume.ids().shown(&attributes)));
             }
             Err(errno) => reply.error(errno),
@@ -233,7 +235,7 @@ impl Fuse {
     pub(super) fn statx_of(
         &self,
         request: &Asked<'_>,
-        asked: Instant,
+        (asked, covered): (Instant, Option<Covered>),
         reply: ReplyStatx,
     ) -> Completion<Attributes> {
         let volume = self.volume.clone();
@@ -241,8 +243,9 @@ impl Fuse {
             Ok(attributes) => {
                 volume.mapped().told(&attributes, false, asked);
                 volume.known().seen(&attributes);
+                let lifetime = volume.attribute_cache().told(&attributes, asked);
                 reply.statx(
-                    &volume.attribute_cache().told(&attributes, asked),
+                    &covered.map_or(lifetime, Covered::tell),
                     &convert::statx(&volume.ids().shown(&attributes)),
                 );
             }

@@ -4,6 +4,7 @@
 //! ESTALE instead: then the kernel looks up the whole path again, and repeats the call once.
 
 use std::ffi::OsStr;
+use std::sync::Arc;
 use std::time::Instant;
 
 use bftfs_fs::{Attributes, Ino, Touch};
@@ -12,6 +13,7 @@ use fuser::{FileHandle, INodeNo, OpenFlags, RenameFlags, ReplyData, ReplyOpen};
 
 use super::asked::Asked;
 use super::replies::{number, place, process};
+use super::snapshots::Fill;
 use super::{Fuse, convert, page_cache};
 use crate::calls::{OpenHow, Place, ReadHow, Requester};
 use crate::session::{Completion, Error};
@@ -223,12 +225,17 @@ impl Fuse {
         &self,
         request: &Asked<'_>,
         node: INodeNo,
-        how: OpenHow,
+        (how, flags): (OpenHow, OpenFlags),
         reply: ReplyOpen,
     ) {
         let (volume, who) = (self.volume.clone(), process(request));
+        let snapshots = self.snapshots.keep(node).then(|| Arc::clone(&self.snapshots));
+        let told = move |handle| match snapshots {
+            Some(it) => it.opened((node, handle), how, convert::may_use_pages(flags)),
+            None => page_cache::flags(how),
+        };
         let reply = move |result: Result<(Attributes, u64), _>| match result {
-            Ok((_, handle)) => reply.opened(FileHandle(handle), page_cache::flags(how)),
+            Ok((_, handle)) => reply.opened(FileHandle(handle), told(handle)),
             Err(errno) => reply.error(errno),
         };
         let call = self
@@ -307,6 +314,9 @@ impl Fuse {
                 });
                 return self.volume.read_as(handle, (0, whole.max(length)), how, call);
             }
+        }
+        if is_for_pages && self.snapshots.keep(node) {
+            return self.snapshots.fill(Fill { node, handle, range: (offset, length), how }, call);
         }
         self.volume.read_as(handle, (offset, length), how, self.touching(node, call));
     }
