@@ -227,18 +227,23 @@ const RIGHTS: &str = r#"
     admin snapshot take s
     python3 -c '
 import os, subprocess, sys, time
-def opened(user):
-    os.seteuid(user); file = os.open("shared/.snapshots/s/d/file", os.O_RDONLY); os.seteuid(0)
-    assert os.pread(file, 4, 0) == b"text"
+def as_user(user, call, *arguments):
+    os.seteuid(user)
+    try: return call(*arguments)
+    except PermissionError: return None
+    finally: os.seteuid(0)
+def reads(user, file): return as_user(user, os.pread, file, 4, 0) == b"text"
+def opened(user, mount):
+    file = as_user(user, os.open, mount + "/.snapshots/s/d/file", os.O_RDONLY)
+    assert reads(user, file)
     return file
-refused, allowed = opened(8), opened(7)
+files = [(opened(8, mount), opened(7, mount)) for mount in ["shared", "paged"]]
 subprocess.run(sys.argv[2:], check=True)
 end = time.monotonic() + int(sys.argv[1])
-while time.monotonic() < end:
-    assert os.pread(allowed, 4, 0) == b"text"
-    try: os.pread(refused, 4, 0)
-    except PermissionError: sys.exit()
-sys.exit(1)' $patience bftfs-node admin $(keys) set dev --uids 0-7
+for refused, allowed in files:
+    while reads(8, refused): assert time.monotonic() < end
+    for _ in range(5): assert reads(7, allowed) and not reads(8, refused)
+' $patience bftfs-node admin $(keys) set dev --uids 0-7
 
     closed=m/.snapshots/s/d/closed/file
     stat $closed $closed; admin set dev --squash 7:7; fails 'Permission denied' stat $closed
@@ -247,7 +252,11 @@ sys.exit(1)' $patience bftfs-node admin $(keys) set dev --uids 0-7
 #[test]
 fn nobody_uses_a_page_or_a_name_that_the_replicas_would_refuse() {
     with_cluster(1, |lab| {
-        let _mounts = [mount(lab, "m", &[])?, mount(lab, "shared", &["-oallow_other"])?];
+        let _mounts = [
+            mount(lab, "m", &[])?,
+            mount(lab, "shared", &["-oallow_other"])?,
+            mount(lab, "paged", &["-oallow_other,page_cache"])?,
+        ];
         let patience = bound(Duration::from_secs(20)).as_secs();
         bash(lab, &format!("{}patience={patience}{RIGHTS}", prelude(lab)?))
     });

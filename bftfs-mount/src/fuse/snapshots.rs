@@ -132,14 +132,16 @@ impl Snapshots {
     }
 
     /// To be called before attributes are asked for. On a shared mount, the replicas have to see
-    /// each user, unless that reads an open file. With `-o actimeo`, the answer may be an old one.
+    /// each user, unless that reads pages which serve nobody else: with `-o page_cache` they serve
+    /// all. With `-o actimeo`, the answer may be an old one.
     pub(super) fn covering(
         self: &Arc<Self>,
         process: Requester,
         node: INodeNo,
         handle: Option<FileHandle>,
     ) -> Option<Covered> {
-        let is_private = handle.is_some() || !self.volume.policy().is_shared;
+        let policy = self.volume.policy();
+        let is_private = !policy.is_shared || handle.is_some() && !policy.page_cache;
         if !(self.keep(node) && is_private) || self.volume.attribute_cache().is_on() {
             return None;
         }
