@@ -317,3 +317,41 @@ fn a_stopped_mount_of_a_snapshot_serves_no_erased_page() {
         Ok(())
     });
 }
+
+mod long {
+    use super::*;
+
+    /// The mount's own cache ends with the leases, and an erasure may then return. Pages have to be
+    /// gone by that time, also those of a program that keeps reading.
+    const CUT_OFF: &str = "
+import os, signal, sys, threading, time
+def read(file):
+    while True:
+        began = time.monotonic(); os.pread(file, 1, 0)
+        if not is_cut_off: break
+        last[file] = began; time.sleep(0.01)
+paged, direct = [os.open(sys.argv[1], flags) for flags in [os.O_RDONLY, os.O_DIRECT]]
+last, is_cut_off = {paged: float('inf'), direct: 0}, True
+readers = [threading.Thread(target=read, args=[file]) for file in last]
+for file in last: os.pread(file, 1, 0)
+os.kill(int(sys.argv[2]), signal.SIGSTOP)
+for reader in readers: reader.start()
+time.sleep(3); is_cut_off = False
+os.kill(int(sys.argv[2]), signal.SIGCONT)
+sys.exit(last[paged] + 0.05 > last[direct])
+";
+
+    #[test]
+    fn a_mount_that_is_cut_off_fills_no_page_that_would_outlast_its_leases() {
+        with_cluster(1, |lab| {
+            let [(mount, root), _] = scene(lab)?;
+            let replica = lab.cluster.counters(0)?.pid.to_string();
+            until("pages end before the leases", || {
+                warm(&mount, &root)?;
+                let mut python = Command::new("python3");
+                python.args(["-c", CUT_OFF]).arg(root.join("cases/17/scan")).arg(&replica);
+                Ok(python.status()?.success())
+            })
+        });
+    }
+}

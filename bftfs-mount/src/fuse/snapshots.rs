@@ -34,8 +34,10 @@ use records::{Cover, Stands, Table, Task};
 const LIFETIME: Duration = Duration::from_secs(1);
 /// The lifetime of names. They never change, and lead nowhere without their directory's attributes.
 const NAME_LIFETIME: Duration = Duration::from_hours(1);
-/// How often a read is repeated whose cover has ended meanwhile.
+/// How often a read is repeated whose cover has ended meanwhile, or is about to.
 const REPETITIONS_MAX: u32 = 8;
+/// The pause before each. Together they outlast a cover that is too short for pages.
+const REPETITION_PAUSE: Duration = Duration::from_millis(100);
 
 /// See the module.
 #[derive(Debug)]
@@ -251,7 +253,7 @@ impl Snapshots {
     ) {
         let (volume, Fill { node, handle, range, how }) = (self.volume.clone(), fill);
         let call = call.then(move |call, result| {
-            if result.is_err() {
+            if result.is_err() || call.is_answered() {
                 return call.finish(result);
             }
             let is_covered = cover.is_some_and(|cover| {
@@ -261,7 +263,10 @@ impl Snapshots {
             });
             if !is_covered {
                 if cover.is_some() && repetitions > 0 {
-                    return self.find_cover(fill, repetitions - 1, call);
+                    self.volume.session().timer.later(&self, REPETITION_PAUSE, move |this| {
+                        Arc::clone(this).find_cover(fill, repetitions - 1, call);
+                    });
+                    return;
                 }
                 self.records().with(|table| table.lend_pages(snapshot, node, range));
             }

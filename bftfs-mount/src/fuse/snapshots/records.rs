@@ -19,6 +19,8 @@ use crate::session::timer::Action;
 const TICK: Duration = Duration::from_millis(200);
 /// A drop begins when the leases last less than this. It has what a tick leaves of that.
 const MARGIN: Duration = Duration::from_millis(800);
+/// New pages need leases that last so long: until the next tick, and for their drop.
+const FILL_MARGIN: Duration = TICK.saturating_mul(2);
 /// With more attributes and ranges on record, all are dropped. That has to fit into the margin.
 const RECORDS_MAX: usize = 1 << 16;
 /// The same for the bytes of pages.
@@ -129,7 +131,7 @@ impl Table {
         lot.map(|lot| lot.attributes.insert(node.0)).is_some()
     }
 
-    /// Puts pages on record, if their cover stands.
+    /// Puts pages on record, if their cover lasts until they can be dropped.
     pub(super) fn keep_pages(
         &mut self,
         cover: Cover,
@@ -137,7 +139,7 @@ impl Table {
         range: (u64, u32),
         stands: Stands<'_>,
     ) -> bool {
-        self.covered(cover, stands, Duration::ZERO).map(|lot| lot.add_pages(node, range)).is_some()
+        self.covered(cover, stands, FILL_MARGIN).map(|lot| lot.add_pages(node, range)).is_some()
     }
 
     /// Puts pages on record that have no cover. The kernel has no other way to read for an open
