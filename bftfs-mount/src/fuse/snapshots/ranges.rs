@@ -26,8 +26,12 @@ impl Ranges {
         }
     }
 
-    pub(super) fn pop(&mut self) -> Option<(u64, Range<u64>)> {
-        self.0.pop_first().map(|((file, start), end)| (file, start..end))
+    /// Takes out the first range, or its first `bytes_max`.
+    pub(super) fn pop(&mut self, bytes_max: u64) -> Option<(u64, Range<u64>)> {
+        let (&(file, start), &end) = self.0.first_key_value()?;
+        let bytes = start..end.min(start.saturating_add(bytes_max));
+        self.remove(file, bytes.clone());
+        Some((file, bytes))
     }
 
     /// Removes the ranges that touch these bytes, and returns their union with them.
@@ -56,7 +60,7 @@ mod tests {
         for (file, bytes) in [(1, 1..2), (1, 5..8), (2, 9..10), (3, 0..5), (4, 0..5)] {
             ranges.remove(file, bytes);
         }
-        let left: Vec<_> = std::iter::from_fn(|| ranges.pop()).collect();
-        assert_eq!(left, [(1, 0..1), (1, 2..5), (1, 8..9), (2, 0..9)]);
+        let left: Vec<_> = std::iter::from_fn(|| ranges.pop(5)).collect();
+        assert_eq!(left, [(1, 0..1), (1, 2..5), (1, 8..9), (2, 0..5), (2, 5..9)]);
     }
 }

@@ -21,6 +21,8 @@ const TICK: Duration = Duration::from_millis(200);
 const MARGIN: Duration = Duration::from_millis(800);
 /// New pages need leases that last so long: until the next tick, and for their drop.
 const FILL_MARGIN: Duration = TICK.saturating_mul(2);
+/// The most bytes of one drop. A read that begins during it can no longer take its pages off.
+const DROP_BYTES_MAX: u64 = 1 << 20;
 /// With more attributes and ranges on record, all are dropped. That has to fit into the margin.
 const RECORDS_MAX: usize = 1 << 16;
 /// The same for the bytes of pages.
@@ -228,7 +230,7 @@ impl Table {
             if let Some(node) = lot.attributes.pop_first() {
                 return Some(Task::Expire(INodeNo(node)));
             }
-            if let Some((node, bytes)) = lot.pages.pop() {
+            if let Some((node, bytes)) = lot.pages.pop(DROP_BYTES_MAX) {
                 return Some(Task::Drop(INodeNo(node), bytes));
             }
             self.lots.remove(&number);
@@ -290,5 +292,24 @@ impl SnapshotRecords {
     /// The kernel has released the mount.
     pub(in crate::fuse) fn end(&self) {
         self.with(|table| (table.has_ended, table.has_news) = (true, true));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_read_that_begins_during_the_drop_of_its_file_is_not_waited_for() {
+        let (mut table, file) = (Table::default(), INodeNo(2));
+        table.lend_pages(1, file, (0, 3 << 20));
+        table.make_due(|_| true);
+        let next = |table: &mut Table| match table.next_drop() {
+            Some(Task::Drop(_, bytes)) => Some(bytes),
+            _ => None,
+        };
+        assert_eq!(next(&mut table), Some(0..1 << 20));
+        table.forget_pages(file, (1 << 20, 1 << 20));
+        assert_eq!([next(&mut table), next(&mut table)], [Some(2 << 20..3 << 20), None]);
     }
 }
