@@ -8,7 +8,7 @@ use std::io::{BufRead as _, BufReader};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -27,6 +27,8 @@ use crate::tools::bash;
 
 const PAGE: usize = 4096;
 const PAGES: usize = 64;
+/// A client that has let others wait for the end of its lease gets no callbacks for a minute.
+const PATIENCE: Duration = Duration::from_secs(80);
 
 /// Maps a file and loads from it. When its input ends, it succeeds if that page is gone. A system
 /// call gets EFAULT where a load would get SIGBUS.
@@ -64,7 +66,7 @@ fn scene(lab: &Lab) -> Result<[(MountGuard, PathBuf); 2]> {
 fn until(what: &str, mut holds: impl FnMut() -> Result<bool>) -> Result<()> {
     let start = Instant::now();
     while !holds()? {
-        ensure!(start.elapsed() < bound(Duration::from_secs(20)), "this never happens: {what}");
+        ensure!(start.elapsed() < bound(PATIENCE), "this never happens: {what}");
         thread::sleep(Duration::from_millis(10));
     }
     Ok(())
@@ -74,10 +76,15 @@ fn count(mount: &MountGuard, group: &str, name: &str) -> Result<u64> {
     mount.counters()?.other[group][name].as_u64().with_context(|| format!("no {group}.{name}"))
 }
 
-/// Only a mount that was too slow for its leases may be late. It had `lost` so many before.
-fn until_excused(mount: &MountGuard, lost: u64, late: &str) -> Result<()> {
+/// Only a mount that was too slow for its leases may be late. It had `lost` so many before. It
+/// does not count a lease that ends while its renewal is under way, but the replica does.
+fn until_excused(lab: &Lab, mount: &MountGuard, lost: u64, late: &str) -> Result<()> {
     let what = format!("a lost lease excuses {late} after the change");
-    until(&what, || Ok(count(mount, "cache", "leases_lost")? > lost))
+    until(&what, || {
+        let mut replicas = lab.cluster.all_counters();
+        let has_waited = replicas.any(|it| it.other["promises"]["run_out"].as_u64() > Some(0));
+        Ok(has_waited || count(mount, "cache", "leases_lost")? > lost)
+    })
 }
 
 /// Repeats `work` until it makes none of these requests.
@@ -170,7 +177,7 @@ fn takes_away(command: &[&str], error: Errno) {
             drop(mapper.stdin.take());
             let is_unmapped = mapper.wait()?.success();
             if found.is_none() || !is_unmapped {
-                until_excused(mount, lost, if is_unmapped { "a read" } else { "a mapping" })?;
+                until_excused(lab, mount, lost, if is_unmapped { "a read" } else { "a mapping" })?;
             }
             until(&format!("a read gives {error}"), || Ok(error_of(&file) == Some(error)))?;
         }
@@ -213,7 +220,7 @@ fn a_removal_reaches_names_and_attributes() {
         admin(lab, &["snapshot", "remove", "s"])?;
         for (mount, lost, cases) in directories {
             if stat(&cases).is_ok() {
-                until_excused(mount, lost, "a stat")?;
+                until_excused(lab, mount, lost, "a stat")?;
             }
             until("a kept name gives ESTALE", || Ok(stat(&cases) == Err(Errno::STALE)))?;
         }
@@ -263,16 +270,19 @@ fn nobody_uses_a_page_or_a_name_that_the_replicas_would_refuse() {
 }
 
 /// Reads a file again and again, until the reading thread sleeps in a call. Then calls `wake`.
-/// Returns whether that call succeeds.
+/// Returns whether its last call succeeds.
 fn read_until_it_waits(file: &File, wake: impl FnOnce() -> Result<()>) -> Result<bool> {
-    let (reads, is_done) = (AtomicU64::new(0), AtomicBool::new(false));
+    let is_done = AtomicBool::new(false);
     let (tell, told) = mpsc::channel();
-    let before = thread::scope(|scope| {
-        scope.spawn(|| {
+    thread::scope(|scope| {
+        let reader = scope.spawn(|| {
             tell.send(fs::read_link("/proc/thread-self")).expect("the test listens");
-            while !is_done.load(Ordering::SeqCst) && error_of(file).is_none() {
-                reads.fetch_add(1, Ordering::SeqCst);
+            while error_of(file).is_none() {
+                if is_done.load(Ordering::SeqCst) {
+                    return true;
+                }
             }
+            false
         });
         let waits = told.recv()?.map_err(Into::into).and_then(|thread| {
             let call = Path::new("/proc").join(thread).join("syscall");
@@ -282,11 +292,9 @@ fn read_until_it_waits(file: &File, wake: impl FnOnce() -> Result<()>) -> Result
                 Ok(fs::read_to_string(&call)?.split(' ').nth(1) == Some(&descriptor))
             })
         });
-        let before = reads.load(Ordering::SeqCst);
         is_done.store(true, Ordering::SeqCst);
-        wake().and(waits).map(|()| before)
-    })?;
-    Ok(reads.into_inner() > before)
+        wake().and(waits).map(|()| reader.join().expect("it does not panic"))
+    })
 }
 
 #[test]
