@@ -157,8 +157,13 @@ fn warm_reads_lookups_and_stats_make_no_request() {
                 Ok(())
             })?;
         }
+        // There, a read must leave no page that another user could map.
         let shared = mount(lab, "shared", &["-osnapshot=s,allow_other"])?;
-        warm(&shared, shared.point()).map(drop)
+        let file = File::open(shared.point().join("cases/17/scan"))?;
+        (0..3).try_for_each(|_| read_pages(&file))?;
+        until("each read of a shared mount is a request", || {
+            Ok(shared.counters()?.other["fuse"]["read"]["count"] == 3 * PAGES)
+        })
     });
 }
 

@@ -85,7 +85,7 @@ impl Filesystem for Fuse {
             return self.stat_visited(&visit, reply);
         }
         let request = &Asked::of(request, ino, of);
-        let covered = self.snapshots.covering(process(request), ino, of);
+        let covered = self.snapshots.covering(process(request), ino);
         let call = |asked| {
             let call =
                 self.stating(ino, self.attr(request, Kind::Getattr, (asked, covered), reply));
@@ -107,7 +107,7 @@ impl Filesystem for Fuse {
         reply: ReplyStatx,
     ) {
         let request = &Asked::of(request, ino, None);
-        let covered = self.snapshots.covering(process(request), ino, None);
+        let covered = self.snapshots.covering(process(request), ino);
         let call = |asked| self.stating(ino, self.statx_of(request, (asked, covered), reply));
         self.stat(process(request), ino, call);
     }
@@ -419,7 +419,6 @@ impl Filesystem for Fuse {
             return reply.ok();
         }
         let request = &Asked::of(request, ino, Some(handle));
-        self.snapshots.closed(ino, handle);
         self.release_file(ino, handle);
         self.empty(request, Kind::Release, reply).finish(Ok(()));
     }

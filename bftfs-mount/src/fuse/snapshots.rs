@@ -19,7 +19,7 @@ use bftfs_fs::{Attributes, Credentials, Ino, Operation, ROOT};
 use bftfs_net::clock::nanos;
 use bftfs_proto::client::ChangeWatch;
 use bytes::Bytes;
-use fuser::{FileHandle, FopenFlags, INodeNo};
+use fuser::{FopenFlags, INodeNo};
 use tracing::warn;
 
 use super::replies::number;
@@ -134,17 +134,12 @@ impl Snapshots {
     }
 
     /// To be called before attributes are asked for. On a shared mount, the replicas have to see
-    /// each user, unless that reads pages which serve nobody else: with `-o page_cache` they serve
-    /// all. With `-o actimeo`, the answer may be an old one.
-    pub(super) fn covering(
-        self: &Arc<Self>,
-        process: Requester,
-        node: INodeNo,
-        handle: Option<FileHandle>,
-    ) -> Option<Covered> {
-        let policy = self.volume.policy();
-        let is_private = !policy.is_shared || handle.is_some() && !policy.page_cache;
-        if !(self.keep(node) && is_private) || self.volume.attribute_cache().is_on() {
+    /// each user. With `-o actimeo`, the answer may be an old one.
+    pub(super) fn covering(self: &Arc<Self>, process: Requester, node: INodeNo) -> Option<Covered> {
+        if !self.keep(node)
+            || self.volume.policy().is_shared
+            || self.volume.attribute_cache().is_on()
+        {
             return None;
         }
         let cover = self.cover(node, &self.volume.last_credentials(process))?.1?;
@@ -203,21 +198,16 @@ impl Snapshots {
         may_use_pages: bool,
     ) -> FopenFlags {
         let Ok(who) = self.volume.opener(handle) else { return page_cache::flags(how) };
+        let is_shared = self.volume.policy().is_shared;
         if let Some((_, Some(cover))) = self.cover(node, &who) {
             with_table(self.volume.connection(), self.records(), |table, stands| {
                 how.keeps_pages = table.has_only_current_pages(cover, stands, LIFETIME);
-                how.uses_pages |=
-                    how.keeps_pages && may_use_pages && table.add_reader(node, handle, &who);
+                // A user whom a new policy excludes would get what another one has read.
+                how.uses_pages |= how.keeps_pages && may_use_pages && !is_shared;
             });
         }
         // A close has nothing to write, and no lock to release.
         page_cache::flags(how) | FopenFlags::FOPEN_NOFLUSH
-    }
-
-    pub(super) fn closed(&self, node: INodeNo, FileHandle(handle): FileHandle) {
-        if self.keep(node) {
-            self.records().with(|table| table.remove_reader(node, handle));
-        }
     }
 
     /// Reads for the kernel's pages, and puts them on record.

@@ -1,13 +1,11 @@
 //! What the kernel may have of snapshots, and when it has to drop that.
 
-use std::collections::hash_map::Entry;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bftfs_fs::Credentials;
 use bftfs_proto::client::ChangeWatch;
 use fuser::INodeNo;
 use parking_lot::{Condvar, Mutex};
@@ -79,8 +77,6 @@ pub(super) enum Task {
 pub(super) struct Table {
     lots: BTreeMap<u64, Lot>,
     last_lot: u64,
-    /// The handles that read each file from its pages, and whose they are.
-    readers: HashMap<INodeNo, (Credentials, Vec<u64>)>,
     waiting: Vec<Action>,
     /// The thread has a reason to stop waiting.
     has_news: bool,
@@ -167,23 +163,6 @@ impl Table {
         let is_current =
             |lot: &Lot| lot.watch.as_ref().is_some_and(|it| stands(it, Duration::ZERO));
         snapshot.is_some_and(|of| self.lots.values().filter(|it| it.snapshot == of).all(is_current))
-    }
-
-    /// Whether this handle may read from the pages. Those of a file serve one user at a time: after
-    /// a change of the access policy, one would read what another has fetched.
-    pub(super) fn add_reader(&mut self, node: INodeNo, handle: u64, who: &Credentials) -> bool {
-        let (user, handles) = self.readers.entry(node).or_insert_with(|| (who.clone(), Vec::new()));
-        handles.extend((user == who).then_some(handle));
-        user == who
-    }
-
-    pub(super) fn remove_reader(&mut self, node: INodeNo, handle: u64) {
-        if let Entry::Occupied(mut readers) = self.readers.entry(node) {
-            readers.get_mut().1.retain(|it| *it != handle);
-            if readers.get().1.is_empty() {
-                readers.remove();
-            }
-        }
     }
 
     /// Whether the kernel has nothing whose watch is broken, of one snapshot or of any. Otherwise
