@@ -9,6 +9,7 @@ use std::sync::{Arc, LazyLock};
 use anyhow::Context as _;
 use bftfs_certs::{ADMIN, Subject};
 use bftfs_config::dir_option;
+use bftfs_config::headings::{self, Headings};
 use bftfs_net::log::Lines;
 use bftfs_node_server::RunOptions;
 use bftfs_node_server::startup::{self, Paths};
@@ -41,6 +42,14 @@ const UNSIGNED: &str = "is not signed: whoever has kept it can have changed its 
 const RECOVERS: &str = "Start the replica: it then fetches the state from the others. If most \
                         replicas lost their data, restore a backup instead (docs/restore.md)";
 
+const HEADINGS: &Headings = &[
+    ("Run a replica", &["format", "recover", "run"]),
+    ("Watch and manage a cluster", &["status", "admin", "evidence", "rotate", "refresh"]),
+    ("Look after a running replica", &["scrub", "purge"]),
+    ("Back up and restore", &["backup", "restore", "export", "copy-pack"]),
+    ("Examine a stopped replica", &["inspect", "verify", "lost"]),
+];
+
 static VERSION: LazyLock<String> = LazyLock::new(|| {
     let lacks = if cfg!(feature = "cold") { "" } else { ", reduced: no cold packs" };
     format!("{}{lacks}", bftfs_config::VERSION)
@@ -56,8 +65,9 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Create the data directory of a replica of a new cluster, or of a new machine whose key has
-    /// never been used
+    /// Create the data directory of a new replica
+    ///
+    /// That is a replica of a new cluster, or a new machine whose key has never been used.
     Format {
         #[command(flatten)]
         which: Which,
@@ -70,8 +80,10 @@ enum Command {
         #[arg(long, value_name = "PATH", requires = "import")]
         cold: Option<PathBuf>,
     },
-    /// Create the data directory of a replica that lost its data. It listens to the other replicas
-    /// and votes again once it cannot contradict its earlier votes
+    /// Create the data directory of a replica that lost its data
+    ///
+    /// It listens to the other replicas, and votes again once it cannot contradict its earlier
+    /// votes.
     Recover(Which),
     /// Run a replica until SIGTERM or SIGINT
     Run {
@@ -80,13 +92,18 @@ enum Command {
         #[command(flatten)]
         options: RunOptions,
     },
-    /// Show the contents of a stopped replica's data directory, without changing it
+    /// Show what a data directory contains
+    ///
+    /// The replica must be stopped. Nothing is changed.
     Inspect(Look),
-    /// Check a stopped replica's data directory, without changing it. Exit code 0 if it is intact,
-    /// 1 if something is damaged, 2 if it cannot be checked
+    /// Check a data directory
+    ///
+    /// The replica must be stopped. Nothing is changed. Exit code 0 if it is intact, 1 if something
+    /// is damaged, 2 if it cannot be checked.
     Verify(Look),
-    /// List the files whose contents a stopped replica has lost. Exit code 0 if there are none, 1
-    /// if there are some, 2 if that cannot be told
+    /// List the files whose contents a stopped replica has lost
+    ///
+    /// Exit code 0 if there are none, 1 if there are some, 2 if that cannot be told.
     Lost {
         #[command(flatten)]
         look: Look,
@@ -94,20 +111,25 @@ enum Command {
         #[arg(long)]
         skip_refused: bool,
     },
-    /// Add a signed backup to a directory or bucket, beside a running replica: everything that the
-    /// cluster has acknowledged so far. Only what is new is copied
+    /// Add a signed backup to a directory or bucket
+    ///
+    /// Run it beside a running replica. The backup has everything that the cluster has acknowledged
+    /// so far. Only what is new is copied.
     Backup(Backup),
-    /// Check a backup, and create from it the data directory of a replica of a new cluster. Found
-    /// that first, with `bftfs-certs found --like` or `init --like`
+    /// Create a data directory from a backup
+    ///
+    /// It checks the backup, and makes a replica of a new cluster. Found that first, with
+    /// `bftfs-certs found --like` or `init --like`.
     Restore {
         #[command(flatten)]
         what: Restore,
         #[command(flatten)]
         which: Which,
     },
-    /// Write the file system of a stopped replica to an archive, from which `format --import`
-    /// starts a new cluster. It needs no quorum, is not signed, and reads the directories of every
-    /// release
+    /// Write the file system of a stopped replica to an archive
+    ///
+    /// `format --import` starts a new cluster from it. An export needs no quorum, is not signed,
+    /// and reads the directories of every release.
     Export {
         #[command(flatten)]
         which: Stopped,
@@ -129,12 +151,14 @@ enum Command {
         #[arg(long, requires = "salvage")]
         json: bool,
     },
-    /// Copy a cold pack from its bucket to a file, and decrypt it. Exit code 3 if the file was
-    /// written but lacks blocks
+    /// Copy a cold pack from its bucket to a file, and decrypt it
+    ///
+    /// Exit code 3 if the file was written but lacks blocks.
     CopyPack(CopyPack),
-    /// Make a running replica read its whole store to find damage, and wait for the result. Exit
-    /// code 0 if there is no damage, 1 if there was some, 2 if that cannot be told. Damage is
-    /// repaired from other replicas
+    /// Read the whole store, to find and repair damage
+    ///
+    /// A running replica does that, and this waits for the result. Damage is repaired from other
+    /// replicas. Exit code 0 if there is no damage, 1 if there was some, 2 if that cannot be told.
     Scrub {
         /// The replica's status socket
         #[arg(long, default_value = "/var/lib/bftfs/status.sock")]
@@ -144,9 +168,11 @@ enum Command {
         #[arg(long)]
         remove_unknown: bool,
     },
-    /// Make a running replica remove what is left of erased and removed files from its packs,
-    /// journal and bucket, and wait for that. Exit code 0 if nothing is left, 1 if something is, 2
-    /// if that cannot be told. Run it beside each replica
+    /// Remove what is left of erased and removed files
+    ///
+    /// A running replica removes it from its packs, journal and bucket, and this waits for that.
+    /// Run it beside each replica. Exit code 0 if nothing is left, 1 if something is, 2 if that
+    /// cannot be told.
     #[command(after_help = purge::HELP)]
     Purge {
         /// The replica's status socket
@@ -160,15 +186,17 @@ enum Command {
         #[arg(long)]
         json: bool,
     },
-    /// Make a running replica ask the others for another primary. The view changes when f+1
-    /// replicas ask
+    /// Ask the other replicas for another primary
+    ///
+    /// The view changes when f+1 replicas ask.
     Rotate {
         /// The replica's status socket
         #[arg(long, default_value = "/var/lib/bftfs/status.sock")]
         socket: PathBuf,
     },
-    /// List the evidence against faulty members that a replica keeps, and check it. Exit code 1 if
-    /// a proof does not hold
+    /// List and check the evidence against faulty members
+    ///
+    /// Exit code 1 if a proof that the replica keeps does not hold.
     Evidence {
         /// The cluster file
         #[arg(long, default_value = "/etc/bftfs/cluster.toml")]
@@ -182,11 +210,12 @@ enum Command {
         /// Check these proofs instead, which may come from others
         files: Vec<PathBuf>,
     },
-    /// Manage a running cluster: clients, replicas, capacity, snapshots and retention
+    /// Manage clients, replicas, capacity, snapshots and retention
     Admin(Admin),
-    /// Give one replica after the other a clean host and a new key, while the cluster runs: what a
-    /// break-in left there ends with the round. Before each host, the other replicas scrub. Stops
-    /// with exit code 1 if not all replicas are well
+    /// Give each replica in turn a clean host and a new key
+    ///
+    /// The cluster runs meanwhile, and what a break-in left on a host ends with the round. Before
+    /// each host, the other replicas scrub. Stops with exit code 1 if not all replicas are well.
     Refresh(Refresh),
     /// Show the cluster as running replicas see it
     Status {
@@ -290,7 +319,9 @@ struct Look {
 /// The command line, for manual pages.
 #[must_use]
 pub fn command() -> clap::Command {
-    dir_option::add(Cli::command())
+    let command =
+        Cli::command().mut_subcommand("admin", |it| headings::add(it, dispatch::HEADINGS));
+    headings::add(dir_option::add(command), HEADINGS)
 }
 
 /// Ends the process after wrong usage, or a request for help.

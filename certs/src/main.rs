@@ -16,6 +16,7 @@ use bftfs_certs::{
 };
 use bftfs_config::cluster_file::ClusterFile;
 use bftfs_config::dir_option;
+use bftfs_config::headings::{self, Headings};
 use bftfs_config::hosts::Place;
 use bftfs_config::identity::Certificate;
 use bftfs_config::input::parse_days;
@@ -24,6 +25,12 @@ use bftfs_proto::types::ReplicaId;
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use signal_hook::consts::SIGPIPE;
 use signal_hook::flag::register_conditional_default;
+
+const HEADINGS: &Headings = &[
+    ("A joint cluster", &["member", "found", "request"]),
+    ("A cluster of one owner", &["init", "client", "new-key", "new-ca"]),
+    ("Any cluster", &["show", "renew", "replica", "follow"]),
+];
 
 /// Creates and shows the certificates of a bftfs cluster.
 #[derive(Parser)]
@@ -35,18 +42,25 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Create the keys with which this organisation founds a joint cluster, and the public file
-    /// that it hands to the other founders
+    /// Create this organisation's keys as a founder
+    ///
+    /// It hands the public file to the other founders of the joint cluster.
     Member(joint_commands::Member),
-    /// Assemble the cluster file of a joint cluster from the files of its founders, and print its
-    /// fingerprint. All give the same options
+    /// Assemble the cluster file from the founders' files
+    ///
+    /// It prints the fingerprint of the joint cluster. All founders give the same options.
     Found(joint_commands::Found),
-    /// Create the key of a client of a joint cluster, and the public file with which it asks for
-    /// access
+    /// Create the key of a client, and its request for access
+    ///
+    /// The request is a public file, for a joint cluster.
     Request(joint_commands::Request),
-    /// Create the directory of a cluster of one owner: CA, certificates, keys and cluster file
+    /// Create the CA, certificates, keys and cluster file
+    ///
+    /// They make the directory of a cluster of one owner.
     Init(init_command::Init),
-    /// Create the key and certificate of one owner's client, which `bftfs-node admin add` admits
+    /// Create the key and certificate of a client
+    ///
+    /// This is for a cluster of one owner. `bftfs-node admin add` admits the client.
     Client {
         /// The cluster's directory
         #[arg(long)]
@@ -60,8 +74,9 @@ enum Command {
         /// The client's name
         name: String,
     },
-    /// Renew certificates without changing their keys. The owner of a cluster then puts each in
-    /// place of the old one; no restart is needed
+    /// Renew certificates without changing their keys
+    ///
+    /// The owner of a cluster then puts each in place of the old one; no restart is needed.
     Renew {
         /// The directory of the cluster's owner, or of this machine in a joint cluster
         #[arg(long, default_value = joint_commands::DIR)]
@@ -73,8 +88,9 @@ enum Command {
         /// keep their dates if these have passed, or were chosen and --days is not given]
         members: Vec<String>,
     },
-    /// Replace the CA while the cluster runs, because its key was stolen or it expires. Says what
-    /// to do next
+    /// Replace a CA that expires, or whose key was stolen
+    ///
+    /// The cluster runs meanwhile. This says what to do next.
     NewCa {
         /// The cluster's directory
         #[arg(long)]
@@ -94,8 +110,9 @@ enum Command {
         /// The client's name
         name: String,
     },
-    /// Create a key for a replica, to add it or to replace its machine or its key while the cluster
-    /// runs. Says what to do next
+    /// Create a key for a replica, and say what to do next
+    ///
+    /// That adds a replica, or replaces its machine or its key, while the cluster runs.
     Replica {
         /// The directory of the cluster's owner, or of this machine in a joint cluster
         #[arg(long, default_value = joint_commands::DIR)]
@@ -110,8 +127,9 @@ enum Command {
         /// The replica's id. The next one after the last is that of an additional replica
         replica: u32,
     },
-    /// Give a client's machine the cluster file of its restored cluster, and keep its own entry.
-    /// `bftfs-mount -o restored=FILE` does the same, and mounts
+    /// Give a client's machine the file of its restored cluster
+    ///
+    /// It keeps its own entry. `bftfs-mount -o restored=FILE` does the same, and mounts.
     Follow {
         /// The directory of this machine
         #[arg(long, default_value = joint_commands::DIR)]
@@ -146,7 +164,8 @@ fn main() -> ExitCode {
     // When a reader such as head(1) closes the pipe, the program ends silently.
     let _registered = register_conditional_default(SIGPIPE, Arc::new(AtomicBool::new(true)));
     let arguments = Vec::from_iter(std::env::args_os());
-    let matches = dir_option::matches(Cli::command(), &arguments, |dir, file| dir.join(file));
+    let command = headings::add(Cli::command(), HEADINGS);
+    let matches = dir_option::matches(command, &arguments, |dir, file| dir.join(file));
     let cli = matches.and_then(|matches| Cli::from_arg_matches(&matches));
     match run(cli.unwrap_or_else(|error| error.exit()).command) {
         Ok(()) => ExitCode::SUCCESS,

@@ -60,6 +60,25 @@ fn commands(document: &str) -> Vec<Vec<&str>> {
         .collect()
 }
 
+fn has_commands(help: &str) -> bool {
+    help.contains("\nCommands:\n")
+        || help.lines().any(|line| line.starts_with("Usage:") && line.ends_with("<COMMAND>"))
+}
+
+#[test]
+fn the_help_has_one_line_for_each_command_under_a_heading() -> Result<()> {
+    for (program, path) in
+        [("bftfs-node", &[][..]), ("bftfs-node", &["admin"]), ("bftfs-certs", &[])]
+    {
+        let output = Command::new(find(program)?).args(path).arg("--help").output()?;
+        let help = String::from_utf8(output.stdout)?;
+        let (commands, _) = help.split_once("\nOptions:\n").context("no options")?;
+        ensure!(commands.lines().all(|line| line.len() <= 80), "{help}");
+        ensure!(!commands.to_lowercase().contains("commands:"), "{help}");
+    }
+    Ok(())
+}
+
 /// The first word of a command that the help of its program does not know.
 fn unknown<'a>(words: &[&'a str]) -> Result<Option<&'a str>> {
     let help_of = |path: &[&str]| {
@@ -76,7 +95,7 @@ fn unknown<'a>(words: &[&'a str]) -> Result<Option<&'a str>> {
             if !options.split([' ', '\n', ',', '=', '[']).any(|known| known == option) {
                 return Ok(Some(word));
             }
-        } else if help.contains("\nCommands:\n") && is_name && !is_value && !word.starts_with('-') {
+        } else if has_commands(&help) && is_name && !is_value && !word.starts_with('-') {
             if !help.contains(&format!("\n  {word} ")) {
                 return Ok(Some(word));
             }

@@ -6,6 +6,8 @@
 pub mod cluster_file;
 #[cfg(feature = "clap")]
 pub mod dir_option;
+#[cfg(feature = "clap")]
+pub mod headings;
 pub mod hosts;
 pub mod identity;
 pub mod input;

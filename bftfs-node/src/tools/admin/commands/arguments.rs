@@ -19,8 +19,9 @@ use super::rule::parse_id;
 
 #[derive(Subcommand)]
 pub(super) enum Command {
-    /// Take a snapshot of the whole file system, after mounts have sent their changes. They show
-    /// it as .snapshots/NAME in every directory
+    /// Take a snapshot of the whole file system
+    ///
+    /// Mounts send their changes first. They show it as .snapshots/NAME in every directory.
     Take {
         /// Its name: letters, digits and -_.:+
         #[arg(value_parser = snapshot_name)]
@@ -33,17 +34,23 @@ pub(super) enum Command {
         #[arg(long)]
         no_wait: bool,
     },
-    /// List the snapshots, the oldest first, with the bytes that they take, and the schedules
+    /// List the snapshots with their bytes, oldest first, and the schedules
     List,
-    /// List the names that were added (+), removed (-) and changed (M) between two snapshots
+    /// List the names that differ between two snapshots
+    ///
+    /// They were added (+), removed (-) or changed (M).
     Diff(Diff),
-    /// Remove snapshots before they expire. This needs the approvals
+    /// Remove snapshots before they expire
+    ///
+    /// This needs the approvals.
     Remove {
         /// Their names
         #[arg(required = true, value_name = "NAME")]
         names: Vec<String>,
     },
-    /// Have a snapshot taken now and then regularly, or change a schedule. This needs the approvals
+    /// Have a snapshot taken now and regularly, or change a schedule
+    ///
+    /// This needs the approvals.
     Schedule {
         /// Its name. Its snapshots are called like NAME-2027-01-31T1200Z
         #[arg(value_parser = |text: &str| name_within(text, SCHEDULE_NAME_BYTES_MAX))]
@@ -55,7 +62,9 @@ pub(super) enum Command {
         #[arg(long, value_name = "PERIOD", value_parser = keep)]
         keep: HistoryPeriod,
     },
-    /// End a schedule. Its snapshots stay until they expire. This needs the approvals
+    /// End a schedule
+    ///
+    /// Its snapshots stay until they expire. This needs the approvals.
     Unschedule {
         /// Its name
         name: String,

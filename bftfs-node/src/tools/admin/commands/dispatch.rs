@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use bftfs_config::headings::Headings;
 use bftfs_config::input::parse_count;
 use bftfs_fs::history::HistoryChange;
 use clap::{Args, Subcommand};
@@ -20,6 +21,15 @@ use crate::tools::admin::connection::requests::SEE;
 
 /// The help of a command lists its own options before those that all commands have.
 const LAST: usize = 100;
+
+pub(crate) const HEADINGS: &Headings = &[
+    ("Clients", &["list", "add", "set", "revoke", "readmit"]),
+    ("The cluster", &["replica", "capacity", "raise-level"]),
+    ("Approvals", &["approvals", "approve", "withdraw", "guard", "log"]),
+    ("Snapshots", &["snapshot", "receipt"]),
+    ("Retained directories", &["retain", "retained", "reserve", "reservations"]),
+    ("Retained files", &["authors", "hold", "release", "close", "expired", "erase"]),
+];
 
 /// The cluster, the administrator and the command.
 #[derive(Args)]
@@ -48,35 +58,45 @@ pub(crate) struct Admin {
 enum Command {
     /// List the clients and their access rules
     List,
-    /// Admit a client by its certificate (`bftfs-certs request`, or `bftfs-certs
-    /// client`), and print what its user needs. --subtree, --uids and --gids are required;
-    /// within them, it may write unless --read-only is given
+    /// Admit a client, and print what its user needs
+    ///
+    /// Its certificate is from `bftfs-certs request` or `bftfs-certs client`. --subtree, --uids and
+    /// --gids are required; within them, it may write unless --read-only is given.
     Add(clients::Add),
-    /// Change the access rule of a client. Options that are not given stay unchanged. To restore
-    /// access after `revoke`, give a complete rule or --as-before
+    /// Change the access rule of a client
+    ///
+    /// Options that are not given stay unchanged. To restore access after `revoke`, give a complete
+    /// rule or --as-before.
     Set(clients::Set),
-    /// Revoke all access of a client immediately and delete its rule. `set` can give it a new one
+    /// Revoke all access of a client immediately
+    ///
+    /// This deletes its rule. `set` can give it a new one.
     Revoke {
         /// The client's id or name
         client: String,
     },
-    /// List the users who wait since a restore, or give them their access back. This needs the
-    /// approvals
+    /// List or readmit the users who wait since a restore
+    ///
+    /// To give them their access back needs the approvals.
     Readmit(readmit::Readmit),
-    /// List the replicas; add, remove or replace one while the cluster runs
+    /// List, add, remove or replace replicas while the cluster runs
     Replica {
         #[command(subcommand)]
         command: replicas::Command,
     },
-    /// List what waits for other administrators, or set how many have to ask for a change of a
-    /// replica, of an administrator, of the level, of snapshots, of retention, of a reservation, or
-    /// of this number. More than one also guards the cluster: see `guard`. A joint cluster begins
-    /// with f+1, and cannot have fewer; any other begins with one
+    /// List what waits for approval, or set how many must approve
+    ///
+    /// So many administrators have to ask for a change of a replica, of an administrator, of the
+    /// level, of snapshots, of retention, of a reservation, or of this number. More than one also
+    /// guards the cluster: see `guard`. A joint cluster begins with f+1, and cannot have fewer; any
+    /// other begins with one.
     Approvals {
         /// How many
         administrators: Option<u32>,
     },
-    /// Ask for exactly the change that another administrator asks for. It is made when enough do
+    /// Ask for exactly the change that another administrator asks for
+    ///
+    /// It is made when enough do.
     Approve {
         /// Its number, from `approvals`; or several; or the number that `approvals` prints for all
         /// requests of one administrator, which covers none that came later
@@ -88,18 +108,24 @@ enum Command {
     },
     /// Withdraw what you asked for last, or other requests of yours
     Withdraw(approvals::Withdraw),
-    /// Have approvals also cover the access of clients and the capacity. A joint cluster is
-    /// guarded from its beginning, and any other by `approvals 2` too. This cannot be undone
+    /// Have approvals also cover clients and the capacity
+    ///
+    /// A joint cluster is guarded from its beginning, and any other by `approvals 2` too. This
+    /// cannot be undone.
     Guard,
-    /// List the latest changes, with who asked for and who approved each
+    /// List the latest changes, with who asked and who approved
     Log,
-    /// Raise the cluster to the level of this program, although up to f replicas have not reported
+    /// Raise the level without waiting for all replicas
+    ///
+    /// The cluster rises to the level of this program, although up to f replicas have not reported
     /// it. One that still runs an older program then counts as faulty: stop it first. A cluster
     /// below level 5 rises only to that: run this again for more. When all have reported a level,
-    /// the cluster rises to it by itself
+    /// the cluster rises to it by itself.
     RaiseLevel,
-    /// Show the capacity of the file system and its use, or change it. Options that are not given
-    /// stay unchanged; bytes and inodes are never set below what is in use or reserved
+    /// Show the capacity and its use, or change it
+    ///
+    /// Options that are not given stay unchanged; bytes and inodes are never set below what is in
+    /// use or reserved.
     Capacity {
         /// Maximum size of all files, such as 200M or 1T
         #[arg(long, value_parser = bftfs_config::input::parse_quota)]
@@ -111,26 +137,33 @@ enum Command {
         #[arg(long, value_parser = bftfs_config::input::parse_quota)]
         memory: Option<u64>,
     },
-    /// Take, list, compare, remove and schedule snapshots: read-only states of all files
+    /// Take, list, compare, remove and schedule snapshots
     Snapshot {
         #[command(subcommand)]
         command: arguments::Command,
     },
-    /// State what a file or tree was in a snapshot, and sign that. With the signatures of f+1
-    /// organisations, bftfs-check-receipt convinces an outsider without the cluster
+    /// Sign what a file or tree was in a snapshot
+    ///
+    /// With the signatures of f+1 organisations, bftfs-check-receipt convinces an outsider without
+    /// the cluster.
     Receipt(receipt::Receipt),
-    /// Make a directory in the root in which files only grow and names stay, even for root, or
-    /// change its period and options. This needs the approvals
+    /// Make a retained directory, or change its period and options
+    ///
+    /// It is in the root. Its files only grow and its names stay, even for root. This needs the
+    /// approvals.
     Retain(arguments::Retain),
-    /// List the retained directories with their periods, options and holds
+    /// List the retained directories, with periods, options and holds
     Retained,
-    /// Set the room that a client has left in a retained directory. Nobody else can take it, and
-    /// the client gets no more. This needs the approvals
+    /// Set the room that a client has left in a retained directory
+    ///
+    /// Nobody else can take it, and the client gets no more. This needs the approvals.
     Reserve(reservations::Reserve),
     /// List the reservations, and what is left of each
     Reservations,
-    /// Show which client has added each byte of a retained file, or of all below a directory. Each
-    /// line has: path, start, end, `made` or `wrote`, client, key, user, time, the client's name
+    /// Show which client has added each byte of retained files
+    ///
+    /// Give a file, or a directory for all below it. Each line has: path, start, end, `made` or
+    /// `wrote`, client, key, user, time, the client's name.
     #[command(after_help = authors::HELP)]
     Authors {
         #[command(flatten)]
@@ -139,18 +172,26 @@ enum Command {
         #[arg(long, value_name = "NAME")]
         snapshot: Option<String>,
     },
-    /// Put a retained file, or a directory with all below it, on hold: it has no grace, and stays
-    /// until it is released. This needs the approvals
+    /// Put a retained file or tree on hold
+    ///
+    /// It has no grace, and stays until it is released. This needs the approvals.
     Hold(arguments::RetainedPath),
-    /// End a hold. This needs the approvals
+    /// End a hold
+    ///
+    /// This needs the approvals.
     Release(arguments::RetainedPath),
-    /// Remove a retained file or tree before its period has passed, and its contents from every
-    /// snapshot. Exit code 1 if a file is kept. This needs the approvals
+    /// Remove a retained file or tree early, also from snapshots
+    ///
+    /// Its contents leave every snapshot, although its period has not passed. Exit code 1 if a file
+    /// is kept. This needs the approvals.
     Erase(erase::Erase),
-    /// End the grace of a retained file, or of all that is below a directory now. They still
-    /// expire, and later files get their grace. This needs the approvals
+    /// End the grace of a retained file or tree now
+    ///
+    /// The files still expire, and later files get their grace. This needs the approvals.
     Close(arguments::RetainedPath),
-    /// List what has expired below a directory, names before their directory, and remove none
+    /// List what has expired below a directory
+    ///
+    /// Names come before their directory. Nothing is removed.
     Expired(expired::Expired),
 }
 

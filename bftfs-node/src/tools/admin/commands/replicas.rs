@@ -40,13 +40,19 @@ const OTHER_KEY: &str = "the replica has another key than this change replaces: 
 pub(super) enum Command {
     /// List the replicas, with their keys and addresses
     List,
-    /// Give a replica a new key, a new address, or both. What had its place before counts no more
+    /// Give a replica a new key, a new address, or both
+    ///
+    /// What had its place before counts no more.
     Set(Change),
-    /// Add a replica after the last one. It must be running, with the files from `bftfs-certs
-    /// replica`. A joint cluster first needs f+1 approvals for its new size
+    /// Add a replica after the last one
+    ///
+    /// It must be running, with the files from `bftfs-certs replica`. A joint cluster first needs
+    /// f+1 approvals for its new size.
     Add(Addition),
-    /// Remove the last replica. Its program stops by itself. To retire another machine, first give
-    /// its place to the machine of the last one with `set`
+    /// Remove the last replica
+    ///
+    /// Its program stops by itself. To retire another machine, first give its place to the machine
+    /// of the last one with `set`.
     Remove {
         /// Its id
         replica: u32,
