@@ -79,7 +79,9 @@ impl World<DiariesLoad> {
         let fail = rough.replicas > 1 && (rng.u8(0..SOUND_RUNS) > 0 || choices.role.is_some());
         let options = (seed.is_multiple_of(APPENDING_SEEDS), seed.is_multiple_of(WRITING_SEEDS));
         let checks_returns = seed % RETURNS_SEEDS == 1 && !choices.write_behind;
-        let is_old = checks_returns && rng.u8(0..OLD_LEVEL_RUNS) == 0;
+        // Loggers hardly ever lose an append at a later level.
+        let is_old = checks_returns && rng.u8(0..OLD_LEVEL_RUNS) == 0
+            || seed.is_multiple_of(2 * APPENDING_SEEDS);
         let programs = if checks_returns {
             let session_nanos = if fail { config::SESSION_NANOS } else { SESSION_NANOS };
             Programs::returns(of_programs, fail, (session_nanos, !is_old), choices.events)
