@@ -18,6 +18,9 @@ use crate::{caches, far};
 /// The link of each host for the far parts. Their aims hold for no other.
 const FAR: Link =
     Link { delay: Duration::from_millis(10), rate: NonZeroU64::new(1_000_000_000), cut: false };
+/// The mounts' uplink buffers 8 MB. With the testbed's usual 512 KiB, losses leave half of it
+/// unused, for TCP as for QUIC.
+const UPLINK_QUEUE: Duration = Duration::from_millis(64);
 /// How long the last writes may take to reach the bricks: a close does not wait for them.
 const FLUSH_TIME: Duration = Duration::from_secs(2);
 /// The client that is measured.
@@ -51,6 +54,7 @@ impl Site {
     pub(super) fn start(peers: &Peers, dir: &Path, is_far: bool) -> Result<Self> {
         let start = || Testbed::start_with(&dir.join("testbed"), FAR, Isolation::Network);
         let testbed = is_far.then(start).transpose()?;
+        testbed.iter().try_for_each(|it| it.make_uplink(MOUNTS_HOST, UPLINK_QUEUE))?;
         let hosts = |it: &Testbed| anyhow::Ok([it.host("replica-0")?, it.host(MOUNTS_HOST)?]);
         let hosts = testbed.as_ref().map(hosts).transpose()?;
         let parent = dir.join(if is_far { "gluster-far" } else { "gluster" });
