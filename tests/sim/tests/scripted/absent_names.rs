@@ -50,11 +50,12 @@ fn only_the_first_lookup_of_an_absent_name_is_sent() {
     assert_eq!(look(net, maker, top, &"x".repeat(256)).0, Err(Errno::ENAMETOOLONG));
 }
 
-/// Makes files as Linux does. Returns how many lookups were sent.
+/// Makes files as cp does, which looks before Linux does. Returns how many lookups were sent.
 fn fill(net: &mut Net, mount: usize, parent: Ino, names: &[&'static str]) -> usize {
     let is_sent = |name: &&&'static str| {
         let (found, is_cached) = look(net, mount, parent, name);
         assert_eq!(found, ABSENT);
+        assert_eq!(look(net, mount, parent, name), (ABSENT, true));
         net.open(mount, parent, name);
         net.run(20 * MILLI);
         !is_cached
@@ -73,6 +74,9 @@ fn after_two_new_files_the_absent_names_of_an_old_directory_are_known() {
     let new = ino(&net.call(other, mkdir(ROOT, "new")));
     assert_eq!(ino(&look(net, maker, ROOT, "new").0), new);
     assert_eq!(fill(net, maker, ROOT, &["g", "h", "i", "j"]), 2);
+    net.call(other, mkdir(ROOT, "newer")).unwrap();
+    net.run(6 * SECOND);
+    assert_eq!(fill(net, maker, ROOT, &["k", "l", "m", "n"]), 2, "the count has begun again");
 }
 
 #[test]

@@ -188,7 +188,7 @@ fn a_snapshot_stays_within_its_steps_beside_the_files_of_16_clients() {
 }
 
 #[test]
-fn a_log_may_name_an_orphan_beside_its_file() {
+fn a_log_that_names_an_orphan_beside_its_file_does_no_harm() {
     let mut rig = mounts();
     let audit = retain(&mut rig, false, 60);
     let ino = rogue_file(&mut rig, ROGUE, audit, "f".into());
