@@ -119,6 +119,8 @@ impl Reader<'_> {
             {
                 Ok(())
             }
+            // Its payer has only that room for it, whatever the quota has.
+            Reach::Delegated(_) if self.balance.is_some() => Err(Errno::ENOSPC),
             Reach::Shared | Reach::Delegated(_) => self.check_capacity(bytes, inodes),
         }
     }

@@ -5,7 +5,7 @@
 //! 3. A payer is charged what its change has added, before any garbage is removed. So spending
 //!    takes nothing from others, except for one operation that overdraws.
 //! 4. A new file stays delegated only while its payer has the room of each holder that it pays for.
-//!    Its log is never refused here: with less, that room is not renewed (`replay.rs`).
+//!    Its log may take that room and no more. With less, the room is not renewed (`replay.rs`).
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;

@@ -119,6 +119,44 @@ fn another_holder_cannot_spend_the_room_of_acknowledged_writes() {
 }
 
 #[test]
+fn the_copies_in_one_log_do_not_overdraw_a_reservation() {
+    let mut rig = mounts();
+    let audit = retain(&mut rig, false, 0);
+    assert_eq!(change_history(&mut rig, reserve(UNSENT_BYTES_MAX + (2 << 20))), DONE);
+    let ino = rogue_file(&mut rig, ROGUE, audit, "f".into());
+    rig.host.checked = false;
+    let first = Operation::Write { ino, offset: 0, append: true, data: vec![1; 1 << 20].into() };
+    assert_eq!(rogue_log(&mut rig, vec![first]), 1);
+    let copy = |number: u64| {
+        let (target, target_offset, touch) = (ino, number << 20, bftfs_fs::Touch::Never);
+        Operation::Copy { ino, offset: 0, target, target_offset, length: 1 << 20, touch }
+    };
+    let accepted = rogue_log(&mut rig, (1..100).map(copy).collect());
+    let left = reservations(&rig.host.tree)[0].left.bytes;
+    assert!(accepted >= 60 && left >= 0, "{accepted} copies leave {left} bytes");
+}
+
+#[test]
+fn a_mount_that_fills_its_reservation_loses_no_write() {
+    let mut rig = mounts();
+    let audit = retain(&mut rig, false, 0);
+    assert_eq!(change_history(&mut rig, reserve(UNSENT_BYTES_MAX + (2 << 20))), DONE);
+    let file = create_with(&mut rig, audit, "f", 0o644);
+    rig.host.checked = false;
+    rig.hold(LOGS);
+    let mut size = 0;
+    let refusal = loop {
+        match finish(&mut rig, 0, super::write(file, size, vec![1; 512 << 10])) {
+            Ok(_) => size += 512 << 10,
+            Err(errno) => break errno,
+        }
+    };
+    assert_eq!((refusal, finish(&mut rig, 0, file.flush(1))), (Errno::ENOSPC, DONE));
+    assert_eq!(attributes(rig.outside(Operation::Getattr { ino: file.ino })).size, size);
+    assert!(size >= UNSENT_BYTES_MAX, "{size}");
+}
+
+#[test]
 fn a_reservation_does_not_pay_for_delegations_that_have_ended() {
     let spent = [true, false].map(|is_delegated| {
         let mut rig = mounts();
