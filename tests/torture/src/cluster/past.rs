@@ -21,9 +21,10 @@ impl Cluster {
         self.command(&[&["retain", name, "--for", "1y"], options].concat(), true).map(drop)
     }
 
-    /// Holds, releases or erases.
+    /// Holds, releases or erases. A snapshot may have a case under the names of its draft.
     pub(crate) fn change_path(&self, verb: &str, path: &str) -> Result<()> {
-        self.command(&[verb, path], true).map(drop)
+        let force = if verb == "erase" { &["--force"][..] } else { &[] };
+        self.command(&[&[verb, path], force].concat(), true).map(drop)
     }
 
     /// The replicas must refuse even the first request.
