@@ -101,7 +101,8 @@ impl WriteBehind {
     ) -> Option<Outcome> {
         let held = self.held.get_mut(&last)?;
         let stands = || known.lookup(&holds(held.top())).is_some_and(|answer| is_done(&answer));
-        let is_trusted = self.async_write && held.file.is_some();
+        let is_trusted =
+            self.async_write && held.file.is_some() && submission.call.operation.data().is_some();
         if held.is_returning || held.is_incomplete() || !is_trusted && !stands() {
             return self.wait_for_return(last, submission);
         }

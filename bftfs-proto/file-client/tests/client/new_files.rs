@@ -416,8 +416,9 @@ fn async_write_needs_neither_a_cache_nor_delegated_directories() {
         rig.files_mut(0).enable_async_write();
         let file = rig.create(0, ROOT, "new");
         put(&mut rig, file, &[(4, "efg"), (0, "ab"), (1, "BCDE"), (7, "h"), (2, "c")]);
-        let before = rig.requests.len();
         assert_eq!(data(rig.call(0, file.read(1, 6, Touch::Never))), b"BcDEfg");
+        assert!(rig.files(0).owns(file.ino));
+        let before = rig.requests.len();
         assert_eq!((rig.call(0, file.flush(1)), rig.contents(file.ino)), (DONE, "aBcDEfgh".into()));
         assert!(
             rig.requests[before..].iter().all(|it| it.how == How::Ordered && LOGS(&it.operation))

@@ -1,12 +1,12 @@
 //! The delegation of a new file ends without its holder.
 
 use bftfs_fs::internals::marked_file;
-use bftfs_fs::{Errno, Operation, ROOT};
+use bftfs_fs::{Errno, Operation, ROOT, Touch};
 
 use crate::rig::calls::{DONE, EIO, TIMED_OUT, attributes, create, lookup, plain};
 use crate::rig::{SECOND, kind};
 
-use super::{chmod, finish, initialize, maker, mounts, put, saved};
+use super::{chmod, data, finish, initialize, maker, mounts, put, saved};
 
 #[test]
 fn writes_and_attributes_are_sent_again_before_the_name_leads_to_the_file() {
@@ -35,6 +35,17 @@ fn what_another_mount_wrote_meanwhile_stays_and_the_rest_is_saved() {
     assert_eq!((rig.call(0, file.flush(1)), rig.contents(file.ino)), (EIO, "theirs".into()));
     assert_eq!(saved(&rig.rescues), [(0, b"mine".to_vec())]);
     assert_eq!(rig.rescues[0].path(file.ino), Some(vec!["new".into()]));
+}
+
+#[test]
+fn with_async_write_a_read_finds_out_that_the_delegation_is_lost() {
+    let mut rig = mounts();
+    rig.files_mut(0).enable_async_write();
+    let file = rig.create(0, ROOT, "new");
+    rig.drops_nudges = true;
+    rig.reclaim(file.ino);
+    rig.outside(crate::rig::calls::write(file.ino, 0, "theirs")).unwrap();
+    assert_eq!(data(finish(&mut rig, 0, file.read(0, 9, Touch::Never))), b"theirs");
 }
 
 #[test]
