@@ -31,7 +31,8 @@ impl Cluster {
     pub(crate) fn erase_held(&self, path: &str) -> Result<Outcome> {
         let _alone = self.snapshot_command.lock();
         fs::copy(self.dir.join("keys/cluster.toml"), self.dir.join(FILE))?;
-        let output = self.in_office(&["erase", path])?.stderr(Stdio::piped()).output()?;
+        let output =
+            self.in_office(&["erase", path, "--force"])?.stderr(Stdio::piped()).output()?;
         if output.status.success() || output.status.code() == Some(WAITS.into()) {
             return Ok(Outcome::Done);
         }
