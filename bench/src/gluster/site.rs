@@ -18,8 +18,7 @@ use crate::{caches, far};
 /// The link of each host for the far parts. Their aims hold for no other.
 const FAR: Link =
     Link { delay: Duration::from_millis(10), rate: NonZeroU64::new(1_000_000_000), cut: false };
-/// The mounts' uplink buffers 8 MB. With the testbed's usual 512 KiB, losses leave half of it
-/// unused, for TCP as for QUIC.
+/// The aims are for an uplink that buffers 8 MB, which is more than is in flight.
 const UPLINK_QUEUE: Duration = Duration::from_millis(64);
 /// How long the last writes may take to reach the bricks: a close does not wait for them.
 const FLUSH_TIME: Duration = Duration::from_secs(2);
