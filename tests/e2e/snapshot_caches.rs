@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use bftfs_dev::{MountGuard, MountMode};
-use rustix::fs::{AtFlags, statat};
+use rustix::fs::{AtFlags, Mode, OFlags, open, statat};
 use rustix::io::Errno;
 use rustix::process::Signal;
 
@@ -110,8 +110,13 @@ fn read_pages(file: &File) -> Result<()> {
     Ok(())
 }
 
-/// Opens a file of the snapshot, so that the kernel reads it by itself.
+/// Opens a file of the snapshot and reads it. If the snapshot is mounted, the kernel then reads it
+/// by itself.
 fn warm(mount: &MountGuard, root: &Path) -> Result<File> {
+    if root != mount.point() {
+        let file = File::open(root.join("cases/17/scan"))?;
+        return read_pages(&file).map(|()| file);
+    }
     let mut warm = None;
     until("a descriptor reads without a request", || {
         let file = File::open(root.join("cases/17/scan"))?;
@@ -145,11 +150,12 @@ fn mapper(root: &Path) -> Result<Child> {
 fn warm_reads_lookups_and_stats_make_no_request() {
     with_cluster(4, |lab| {
         let mounts = scene(lab)?;
+        let (old, root) = &mounts[1];
+        warm(old, root)?;
+        until_free(old, &["read", "flush"], || {
+            read_pages(&File::open(root.join("cases/17/scan"))?)
+        })?;
         for (mount, root) in &mounts {
-            warm(mount, root)?;
-            until_free(mount, &["read", "flush"], || {
-                read_pages(&File::open(root.join("cases/17/scan"))?)
-            })?;
             let cases = File::open(root.join("cases"))?;
             until_free(mount, &["lookup", "getattr", "getxattr"], || {
                 let size = statat(&cases, "17/scan", AtFlags::empty())?.st_size;
@@ -305,7 +311,7 @@ fn read_until_it_waits(file: &File, wake: impl FnOnce() -> Result<()>) -> Result
 #[test]
 fn without_a_quorum_a_read_waits_and_after_the_end_of_the_mount_it_fails() {
     with_cluster(1, |lab| {
-        let [(mount, root), _] = scene(lab)?;
+        let [_, (mount, root)] = scene(lab)?;
         let file = warm(&mount, &root)?;
         lab.cluster.kill(0)?;
         ensure!(read_until_it_waits(&file, || lab.cluster.restart(0))?, "it goes on");
@@ -318,16 +324,42 @@ fn without_a_quorum_a_read_waits_and_after_the_end_of_the_mount_it_fails() {
 }
 
 #[test]
-fn a_stopped_mount_of_a_snapshot_serves_no_erased_page() {
+fn a_stopped_mount_serves_no_erased_page() {
+    for which in 0..2 {
+        with_cluster(1, |lab| {
+            let mounts = scene(lab)?;
+            let (mount, root) = &mounts[which];
+            let file = warm(mount, root)?;
+            mount.process().signal(Signal::STOP)?;
+            let erased = admin(lab, &["erase", "cases/17", "--recursive"]);
+            let has_read = read_until_it_waits(&file, || mount.process().signal(Signal::CONT));
+            erased?;
+            ensure!(!has_read?, "the kernel had the erased bytes of {}", root.display());
+            Ok(())
+        });
+    }
+}
+
+/// A client that has let an erasure wait for the end of its lease gets no callbacks.
+#[test]
+fn a_mount_without_callbacks_serves_no_erased_page() {
     with_cluster(1, |lab| {
         let [_, (mount, root)] = scene(lab)?;
         let file = warm(&mount, &root)?;
         mount.process().signal(Signal::STOP)?;
-        let erased = admin(lab, &["erase", "cases/17", "--recursive"]);
-        let has_read = read_until_it_waits(&file, || mount.process().signal(Signal::CONT));
+        let erased = admin(lab, &["erase", "cases/17/mapped"]);
+        mount.process().signal(Signal::CONT)?;
         erased?;
-        ensure!(!has_read?, "the kernel had the erased bytes");
-        Ok(())
+        let flags = OFlags::RDONLY | OFlags::DIRECT;
+        let direct = File::from(open(root.join("cases/17/scan"), flags, Mode::empty())?);
+        thread::scope(|scope| {
+            let eraser = scope.spawn(|| admin(lab, &["erase", "cases/17/scan"]));
+            while error_of(&direct).is_none() && !eraser.is_finished() {
+                error_of(&file);
+            }
+            ensure!(error_of(&file) == Some(Errno::IO), "the kernel had the erased bytes");
+            eraser.join().expect("it does not panic").map(drop)
+        })
     });
 }
 
@@ -357,7 +389,7 @@ sys.exit(last[paged] + 0.05 > last[direct])
     #[test]
     fn a_mount_that_is_cut_off_fills_no_page_that_would_outlast_its_leases() {
         with_cluster(1, |lab| {
-            let [(mount, root), _] = scene(lab)?;
+            let [_, (mount, root)] = scene(lab)?;
             let replica = lab.cluster.counters(0)?.pid.to_string();
             until("pages end before the leases", || {
                 warm(&mount, &root)?;

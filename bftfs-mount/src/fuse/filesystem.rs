@@ -89,7 +89,10 @@ impl Filesystem for Fuse {
         let call = |asked| {
             let call =
                 self.stating(ino, self.attr(request, Kind::Getattr, (asked, covered), reply));
-            if of.is_some() { self.snapshots.before_read(ino, call) } else { call }
+            match of {
+                Some(FileHandle(handle)) => self.snapshots.before_read((ino, handle), call),
+                None => call,
+            }
         };
         // A read from the page cache asks for nothing else.
         if of.is_some_and(|handle| self.volume.has_unusable_pages(handle.0)) {

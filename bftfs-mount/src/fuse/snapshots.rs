@@ -116,9 +116,9 @@ impl Snapshots {
             return false;
         }
         let records = self.records().clone();
-        self.volume.connection().guard_promises(move |is_unbroken| {
-            records.with(|table| table.is_current(None, is_unbroken))
-        });
+        self.volume
+            .connection()
+            .guard_promises(move |is_unbroken| records.with(|table| table.is_current(is_unbroken)));
         true
     }
 
@@ -133,44 +133,45 @@ impl Snapshots {
         })
     }
 
-    /// To be called before attributes are asked for. On a shared mount, the replicas have to see
-    /// each user. With `-o actimeo`, the answer may be an old one.
+    /// Whether attributes and names of this file may get a lifetime. On a shared mount, the replicas
+    /// have to see each user. With `-o actimeo`, an answer may be an old one.
+    fn gives_lifetimes(&self, node: INodeNo) -> bool {
+        self.keep(node) && !self.volume.policy().is_shared && !self.volume.attribute_cache().is_on()
+    }
+
+    /// To be called before attributes are asked for.
     pub(super) fn covering(self: &Arc<Self>, process: Requester, node: INodeNo) -> Option<Covered> {
-        if !self.keep(node)
-            || self.volume.policy().is_shared
-            || self.volume.attribute_cache().is_on()
-        {
+        if !self.gives_lifetimes(node) {
             return None;
         }
         let cover = self.cover(node, &self.volume.last_credentials(process))?.1?;
         Some(Covered { snapshots: Arc::clone(self), node, cover })
     }
 
-    /// A call for attributes after which the kernel reads its pages. It waits while these may be
-    /// outdated, as they are when the mount has been stopped.
+    /// A call for attributes after which the kernel reads its pages. These never become outdated,
+    /// but the file may have been erased while they had no cover. An open tells that.
     pub(super) fn before_read(
-        self: &Arc<Self>,
-        node: INodeNo,
+        &self,
+        (node, handle): (INodeNo, u64),
         call: Completion<Attributes>,
     ) -> Completion<Attributes> {
-        if !self.keep(node) {
+        if !self.keep_all() {
             return call;
         }
-        let this = Arc::clone(self);
-        call.then(move |call, result| {
-            let reply = this.volume.connection().host(|host, now| {
-                let snapshot = host.files().snapshot_of(Ino(node.0)).map(|(snapshot, _)| snapshot);
-                this.records().with(|table| {
-                    if table.is_current(snapshot, &|watch| host.client.is_unbroken(now, watch)) {
-                        return Some(call);
-                    }
-                    table.after_drops(Box::new(move || call.finish(result)));
-                    None
-                })
-            });
-            if let Some(call) = reply {
-                call.finish(result);
+        let volume = self.volume.clone();
+        call.then(move |call, result| match (result, volume.opener(handle)) {
+            (Ok(found), Ok(who)) => {
+                let open = Operation::Open { ino: Ino(number(node)), mask: 0, truncate: false };
+                volume.session().ask(
+                    who,
+                    open,
+                    call,
+                    move |call, opened: Result<Attributes, _>| {
+                        call.finish(opened.map(|_| found));
+                    },
+                );
             }
+            _ => call.finish(result),
         })
     }
 
@@ -178,12 +179,10 @@ impl Snapshots {
     /// of the replicas, and knows no access policy: so everybody must have that right. A policy can
     /// also put another directory in the place of the root.
     pub(super) fn name_lifetime(&self, (parent, name): &Place) -> Duration {
-        let (policy, directory) = (self.volume.policy(), parent.ino());
+        let directory = parent.ino();
         let origin = || self.volume.connection().files(|files| files.snapshot_of(directory));
-        let is_kept = self.keep(INodeNo(parent.0))
-            && policy.kernel_checks
-            && !policy.is_shared
-            && !self.volume.attribute_cache().is_on()
+        let is_kept = self.gives_lifetimes(INodeNo(parent.0))
+            && self.volume.policy().kernel_checks
             && !matches!(&name[..], b"." | b"..")
             && self.volume.may_all_search(directory)
             && origin().is_some_and(|(_, ino)| ino != ROOT);
@@ -198,12 +197,13 @@ impl Snapshots {
         may_use_pages: bool,
     ) -> FopenFlags {
         let Ok(who) = self.volume.opener(handle) else { return page_cache::flags(how) };
-        let is_shared = self.volume.policy().is_shared;
+        // Only there does a read need attributes, which end although the mount is stopped. A user
+        // whom a new policy excludes would get what another one has read.
+        let may_use_pages = may_use_pages && self.is_all && !self.volume.policy().is_shared;
         if let Some((_, Some(cover))) = self.cover(node, &who) {
             with_table(self.volume.connection(), self.records(), |table, stands| {
                 how.keeps_pages = table.has_only_current_pages(cover, stands, LIFETIME);
-                // A user whom a new policy excludes would get what another one has read.
-                how.uses_pages |= how.keeps_pages && may_use_pages && !is_shared;
+                how.uses_pages |= how.keeps_pages && may_use_pages;
             });
         }
         // A close has nothing to write, and no lock to release.
@@ -252,13 +252,19 @@ impl Snapshots {
                 })
             });
             if !is_covered {
-                if cover.is_some() && repetitions > 0 {
+                // Under a newer cover, the kernel may have attributes, and would not ask.
+                let may_repeat = |table: &Table| {
+                    repetitions > 0 && (cover.is_some() || table.has_cover(snapshot))
+                };
+                let is_lent = self.records().with(|table| {
+                    (!may_repeat(table)).then(|| table.lend_pages(snapshot, node, range)).is_some()
+                });
+                if !is_lent {
                     self.volume.session().timer.later(&self, REPETITION_PAUSE, move |this| {
                         Arc::clone(this).find_cover(fill, repetitions - 1, call);
                     });
                     return;
                 }
-                self.records().with(|table| table.lend_pages(snapshot, node, range));
             }
             // The last drop may be over.
             let is_ending = self.kernel.last_pages.is_ending();

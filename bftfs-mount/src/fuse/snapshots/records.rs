@@ -92,11 +92,15 @@ impl Table {
         is_unbroken: IsUnbroken<'_>,
         watch: impl FnOnce() -> Option<ChangeWatch>,
     ) -> Option<Cover> {
-        self.is_current(Some(snapshot), is_unbroken);
+        self.is_current(is_unbroken);
         let found = self.open_lot(snapshot, true);
         found
             .or_else(|| Some(self.add_lot(snapshot, Some(watch().filter(is_unbroken)?))))
             .map(Cover)
+    }
+
+    pub(super) fn has_cover(&self, snapshot: u64) -> bool {
+        self.open_lot(snapshot, true).is_some()
     }
 
     fn open_lot(&self, snapshot: u64, is_watched: bool) -> Option<u64> {
@@ -165,17 +169,9 @@ impl Table {
         snapshot.is_some_and(|of| self.lots.values().filter(|it| it.snapshot == of).all(is_current))
     }
 
-    /// Whether the kernel has nothing whose watch is broken, of one snapshot or of any. Otherwise
-    /// that is dropped next.
-    pub(super) fn is_current(
-        &mut self,
-        snapshot: Option<u64>,
-        is_unbroken: IsUnbroken<'_>,
-    ) -> bool {
-        !self.make_due(|lot| {
-            snapshot.is_none_or(|it| it == lot.snapshot)
-                && lot.watch.as_ref().is_some_and(|watch| !is_unbroken(watch))
-        })
+    /// Whether the kernel has nothing whose watch is broken. Otherwise that is dropped next.
+    pub(super) fn is_current(&mut self, is_unbroken: IsUnbroken<'_>) -> bool {
+        !self.make_due(|lot| lot.watch.as_ref().is_some_and(|watch| !is_unbroken(watch)))
     }
 
     /// Finds what has no cover that outlasts a drop, or is too much.
@@ -195,11 +191,6 @@ impl Table {
         self.is_dropping |= is_any;
         self.has_news |= is_any;
         is_any
-    }
-
-    /// Calls `action` when the lots are gone that are due. There must be one.
-    pub(super) fn after_drops(&mut self, action: Action) {
-        self.waiting.push(action);
     }
 
     /// The next drop. The last one is done.
@@ -263,7 +254,7 @@ impl SnapshotRecords {
     pub(crate) fn drop_all(&self, busy: impl Send + 'static) {
         self.with(|table| {
             if !table.has_ended && table.make_due(|_| true) {
-                table.after_drops(Box::new(move || drop(busy)));
+                table.waiting.push(Box::new(move || drop(busy)));
             }
         });
     }
