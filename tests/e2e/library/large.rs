@@ -1,5 +1,6 @@
 //! New files whose parts are queued. How many are under way is tested with the file client.
 
+use std::io::Write as _;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
@@ -53,10 +54,34 @@ fn a_large_new_file_is_queued_and_a_quorum_has_it_when_its_write_returns() {
                 file.write_at(&data[..MIB], 0)?;
                 Ok(file.write_at(&data[MIB..], MIB as u64)?)
             })?,
+            queue(&files, ("streamed", 100), |path| {
+                let file = kept.push_mut(create_large(&files, path)?);
+                data.chunks(8 << 10).try_for_each(|part| file.write_all(part))?;
+                Ok(file.flush()?)
+            })?,
         ];
         for path in paths {
             assert!(other.read(&path)? == data, "{path}");
         }
+        Ok(())
+    });
+}
+
+#[test]
+fn a_stream_takes_few_operations_and_is_safe_after_its_close() {
+    with_cluster(1, |lab| {
+        let (files, other, data) = (connect(lab)?, connect(lab)?, random(2 * MIB));
+        let mut fewest = u64::MAX;
+        for path in ["a", "b", "c"] {
+            fewest = fewest.min(ordered(&files, || {
+                let mut file = create_large(&files, path).expect("it is new");
+                data.chunks(8 << 10).for_each(|part| file.write_all(part).expect("there is room"));
+                file.close()
+            })?);
+            assert_eq!(files.report().behind.unsent, 0);
+            assert!(other.read(path)? == data);
+        }
+        assert!(fewest < 64, "256 writes took {fewest} operations");
         Ok(())
     });
 }

@@ -23,9 +23,9 @@ const OFFSET_MAX: u64 = i64::MAX as u64;
 /// A file that [`Files::open`] has opened, in the manner of [`std::fs::File`].
 ///
 /// It stays usable when any client removes it, unless its own client is read-only. It keeps the
-/// session alive after its [`Files`] is dropped. A quorum of replicas has a write when it returns.
-/// Threads that share a `File` share its position and its locks: to exclude each other, each opens
-/// its own.
+/// session alive after its [`Files`] is dropped. A quorum of replicas has a write when it returns,
+/// unless it is streamed to a [large](OpenOptions::large) file. Threads that share a `File` share
+/// its position and its locks: to exclude each other, each opens its own.
 ///
 /// The replicas close a session that they have not heard from for 90 s, and release its locks. If a
 /// file had some, reads, writes and new locks give EIO until it is opened again.
@@ -86,7 +86,7 @@ impl File {
     /// # Errors
     /// As pwrite(2). Any parts of a larger write may then have replaced what the file had.
     pub fn write_at(&self, data: impl AsRef<[u8]>, offset: u64) -> Result<(), FileError> {
-        self.put(data.as_ref(), offset, self.options.append).map(drop)
+        self.put(data.as_ref(), (offset, self.options.append), false).map(drop)
     }
 
     /// Adds all of `data` to the end of the file. Up to 1020 KiB are added in one piece or not at
@@ -95,7 +95,7 @@ impl File {
     /// # Errors
     /// As write(2).
     pub fn append(&self, data: impl AsRef<[u8]>) -> Result<(), FileError> {
-        self.put(data.as_ref(), 0, true).map(drop)
+        self.put(data.as_ref(), (0, true), false).map(drop)
     }
 
     /// Truncates the file to `size` bytes, or extends it with zeros. Others may see a large file
@@ -120,20 +120,21 @@ impl File {
         self.attempt("examine", || attributes_in(self.call(stat)))
     }
 
-    /// Waits for the writes to the file that other threads have started. A write that has returned
-    /// needs no sync.
+    /// Waits for the writes to the file that other threads have started, and for those that were
+    /// streamed to a [large](OpenOptions::large) file. No other write needs a sync.
     ///
     /// # Errors
     /// As fsync(2).
     pub fn sync_all(&self) -> Result<(), FileError> {
         let _turn = self.queue.lock();
-        self.attempt("sync", || self.call(FileCall::Sync(self.open)).map(drop))
+        self.attempt("sync", || self.sync())
     }
 
     /// Closes the file. Its locks are free for others when this returns.
     ///
     /// # Errors
-    /// If no quorum confirms their release. That is then repeated while the session lasts.
+    /// If no quorum confirms their release. That is then repeated while the session lasts. For a
+    /// [large](OpenOptions::large) file, also as [`Self::sync_all`].
     pub fn close(mut self) -> Result<(), FileError> {
         self.close_once().map_err(FileError::about("close", &self.path))
     }
@@ -142,7 +143,7 @@ impl File {
         if std::mem::replace(&mut self.is_closed, true) {
             return Ok(());
         }
-        let released = self.release_locks();
+        let released = self.minding_queue(self.release_locks());
         self.files.session.close(self.open);
         released
     }
@@ -150,10 +151,12 @@ impl File {
     /// Writes all of `data` to a [large](OpenOptions::large) file, and closes it. So the delegation
     /// is returned with the last parts.
     pub(super) fn fill(mut self, data: &[u8], append: bool) -> Result<(), Cause> {
-        let filled = self.write_queued((0, append), data, || self.release_locks());
-        self.is_closed = true;
-        self.files.session.close(self.open);
-        filled.map(drop)
+        let filled = self.write_parts((0, append), data);
+        if let Err(Cause::NoAnswer(_)) = filled {
+            self.is_closed = true;
+            self.files.session.close(self.open);
+        }
+        filled.and(self.close_once())
     }
 
     fn read_part(&self, part: &mut [u8], offset: u64) -> Result<usize, Cause> {
@@ -175,40 +178,40 @@ impl File {
         data_in(self.files.session.start(read, policy).wait(Duration::MAX))
     }
 
-    /// Writes all of `data`. Returns the offset after it.
-    fn put(&self, data: &[u8], offset: u64, append: bool) -> Result<u64, FileError> {
+    /// Writes all of `data`. Returns the offset after it. With `may_queue`, a large file may still
+    /// have it in its queue.
+    fn put(&self, data: &[u8], place: (u64, bool), may_queue: bool) -> Result<u64, FileError> {
         self.attempt("write", || {
             self.check_writable()?;
-            check_offset(offset)?;
-            if !self.options.large {
-                return self.write_parts((offset, append), data);
+            check_offset(place.0)?;
+            let turn = self.options.large.then(|| self.queue.lock());
+            match self.write_parts(place, data) {
+                written @ Err(Cause::NoAnswer(_)) => written,
+                // Also after a refusal, so that only a timeout leaves parts behind.
+                written if turn.is_some() && !may_queue => {
+                    let synced = self.sync();
+                    written.and_then(|end| synced.map(|()| end))
+                }
+                written => written,
             }
-            self.write_queued((offset, append), data, || self.call(FileCall::Sync(self.open)))
         })
     }
 
     fn write_parts(&self, (offset, append): (u64, bool), data: &[u8]) -> Result<u64, Cause> {
-        self.files.write_parts((self.ino, offset, append), data, |write| self.change(write))
+        let call = |write| self.change(write);
+        self.minding_queue(self.files.write_parts((self.ino, offset, append), data, call))
     }
 
-    /// The same if parts may end before a quorum has them. `sync` waits for that, also after a
-    /// refusal, so that only a timeout leaves some behind.
-    fn write_queued<T>(
-        &self,
-        place: (u64, bool),
-        data: &[u8],
-        sync: impl FnOnce() -> Result<T, Cause>,
-    ) -> Result<u64, Cause> {
-        let _turn = self.queue.lock();
-        let written = self.write_parts(place, data);
-        let synced = match written {
-            Err(cause @ Cause::NoAnswer(_)) => Err(cause),
-            _ => sync(),
-        };
-        if synced.is_err() {
+    fn sync(&self) -> Result<(), Cause> {
+        self.minding_queue(self.call(FileCall::Sync(self.open)).map(drop))
+    }
+
+    /// After a timeout, the file client goes on sending the queued parts of a large file.
+    fn minding_queue<T>(&self, result: Result<T, Cause>) -> Result<T, Cause> {
+        if self.options.large && matches!(result, Err(Cause::NoAnswer(_))) {
             self.files.session.note_late_parts(self.ino);
         }
-        written.and_then(|end| synced.map(|_| end))
+        result
     }
 
     fn change(&self, operation: Operation) -> FileCall {

@@ -65,8 +65,9 @@ impl OpenOptions {
         Self { mode: Some(mode), ..self }
     }
 
-    /// Expects writes of many mebibytes each. If the open creates the file, these then have several
-    /// parts under way although they extend it. A quorum still has each write when it returns.
+    /// Expects many mebibytes. If the open creates the file, several parts are then under way
+    /// although they extend it. What is streamed to it through [`std::io::Write`] is safe after a
+    /// flush or [`File::close`], as on a mount. A quorum has any other write when it returns.
     ///
     /// For that the file is delegated to this session, from level 6: until it is closed, another
     /// client uses it, or it is idle for 10 s; a retained one for 1 s. If the program dies

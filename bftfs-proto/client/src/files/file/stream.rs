@@ -21,13 +21,13 @@ impl Write for &File {
         // One piece only: an error must not hide that an earlier piece was written.
         let count = data.len().min(write_bytes_max(&self.files.who));
         let mut position = self.position.lock();
-        *position = self.put(&data[..count], *position, self.options.append)?;
+        *position = self.put(&data[..count], (*position, self.options.append), true)?;
         Ok(count)
     }
 
-    /// Nothing is buffered.
+    /// Only a [large](crate::OpenOptions::large) file has a queue.
     fn flush(&mut self) -> io::Result<()> {
-        Ok(())
+        if self.options.large { Ok(self.sync_all()?) } else { Ok(()) }
     }
 }
 
