@@ -100,6 +100,12 @@ pub trait Caching {
         None
     }
 
+    /// Of an operation that may change [everything](Scope::Everything): the sets that stay known,
+    /// with all members that it may add to them.
+    fn kept_sets(&self, _operation: &Bytes) -> Vec<Object> {
+        Vec::new()
+    }
+
     /// The answers that follow from the result of an operation, which may itself be a change.
     /// `objects` are those that it read or changed.
     fn known(&self, operation: &Bytes, result: &Bytes, objects: &[Object]) -> Vec<Known> {

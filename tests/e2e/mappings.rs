@@ -158,7 +158,7 @@ fn under_a_lock_the_end_of_an_open_file_is_current() {
     });
 }
 
-fn delegations(mount: &MountGuard) -> Result<u64> {
+pub(crate) fn delegations(mount: &MountGuard) -> Result<u64> {
     mount.counters()?.other["behind"]["delegations"].as_u64().context("a mount counts them")
 }
 

@@ -4,22 +4,19 @@ use std::fs::{self, File};
 use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 
-use anyhow::{Result, ensure};
-use bftfs_dev::{MountGuard, MountMode, wait_until};
+use anyhow::ensure;
+use bftfs_dev::{MountMode, wait_until};
 use nix::unistd::close;
 use rustix::process::Signal;
 
 use crate::admin::admin;
 use crate::custody::ordered;
 use crate::lab::with_cluster;
+use crate::mappings::delegations;
 use crate::timing::HUNG;
 use crate::tools::bash;
 
 const FILES: u64 = 100;
-
-fn delegations(mount: &MountGuard) -> Result<Option<u64>> {
-    Ok(mount.counters()?.other["behind"]["delegations"].as_u64())
-}
 
 #[test]
 fn a_copied_file_takes_two_operations_in_the_root_and_in_a_retained_directory() {
@@ -47,7 +44,7 @@ fn a_copied_file_takes_two_operations_in_the_root_and_in_a_retained_directory() 
             }
         }
         // All is closed, so nothing is left to lose or to wait for.
-        ensure!(wait_until(HUNG, || delegations(&a).is_ok_and(|count| count == Some(0))));
+        ensure!(wait_until(HUNG, || delegations(&a).is_ok_and(|count| count == 0)));
         a.process().signal(Signal::KILL)?;
         let check = r#"for place in b b/audit; do
             cmp large $place/large; diff <(cat cp/* tar/*) <(cat $place/c* $place/t*)
@@ -80,7 +77,7 @@ fn a_retained_log_is_safe_line_by_line_once_it_has_paused_or_appended() {
         let _b = lab.mount_with("b", MountMode::default(), &[])?;
         let mut paused = File::create(a.point().join("audit/paused"))?;
         paused.write_all(b"1")?;
-        ensure!(wait_until(HUNG, || delegations(&a).is_ok_and(|count| count == Some(0))));
+        ensure!(wait_until(HUNG, || delegations(&a).is_ok_and(|count| count == 0)));
         paused.write_all(b"2")?;
         let path = a.point().join("audit/appended");
         let mut appended = File::options().create(true).append(true).open(path)?;

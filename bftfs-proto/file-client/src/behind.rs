@@ -221,7 +221,7 @@ impl Request {
 #[derive(Debug)]
 pub(crate) struct WriteBehind {
     settings: BehindSettings,
-    /// New files are delegated whatever the settings are, and are used without asking whether
+    /// New files are delegated whatever the settings are, and are written without asking whether
     /// their delegations stand.
     pub(crate) async_write: bool,
     /// The numbers of the handles that [queue their writes](crate::FileClient::queue_writes).

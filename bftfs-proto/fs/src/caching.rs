@@ -12,7 +12,7 @@ use bftfs_proto::caching::{CacheView, Caching, Known, KnownResult, Scope};
 use bftfs_proto::types::Object;
 use bytes::Bytes;
 
-use crate::attributes::{Attributes, Ino, ROOT};
+use crate::attributes::{Attributes, FileType, Ino, ROOT};
 use crate::call::{Call, Credentials, decode_outcome, encode_call, encode_outcome};
 use crate::errno::Errno;
 use crate::layout::{COOKIE_FIRST, COOKIE_SELF};
@@ -48,6 +48,10 @@ impl Caching for FileSystem {
         absent::whole_directory(operation, result, objects)
     }
 
+    fn kept_sets(&self, operation: &Bytes) -> Vec<Object> {
+        absent::kept_directories(operation)
+    }
+
     /// Names lead to the attributes of their files, which are kept once for each user. So neither
     /// writing nor reading a file makes a mount forget the way to it.
     fn known(&self, operation: &Bytes, result: &Bytes, objects: &[Object]) -> Vec<Known> {
@@ -67,7 +71,15 @@ impl Caching for FileSystem {
             let is_needed = |it: &_| objects::is_about_access(*it) && *it != own;
             let is_confined = grant.rule.subtree.is_some();
             held.objects.extend(objects.iter().copied().filter(|it| is_confined && is_needed(it)));
-            return Vec::from([held]);
+            let seen = Seen::new(&call.credentials, objects);
+            let name = found(&call.operation).map(|it| seen.way_to(it, grant.attributes.ino));
+            return [held].into_iter().chain(name).collect();
+        }
+        if let Ok(Response::LaneReplayed { closed: Some(attributes), .. }) = &outcome {
+            let who = call.operation.stat_after_close().map(|stat| stat.credentials);
+            return Vec::from_iter(
+                who.and_then(|who| Seen::new(&who, objects).attributes(attributes)),
+            );
         }
         if let (Some((at, range)), Ok(Response::Data(data))) =
             (pieces::range(&call.operation), &outcome)
@@ -90,9 +102,10 @@ impl Caching for FileSystem {
         let own = if let (Some((parent, name)), Some(way)) = (found(&call.operation), &way) {
             let mut lookup = seen.name(parent, name, way.clone());
             if let Ok(Response::Attributes(found)) = &outcome {
-                // Making a file changes its rights, but only its attributes depend on them.
-                if !matches!(call.operation, Operation::Lookup { .. }) {
-                    lookup.objects.retain(|object| *object != rights(found.ino));
+                // The rights of a directory include its place, on which `..` depends.
+                let is_lookup = matches!(call.operation, Operation::Lookup { .. });
+                if !is_lookup || found.kind != FileType::Directory {
+                    lookup = seen.way_to((parent, name), found.ino);
                 }
                 lasting.extend(paths::known_way(&lookup, found));
             }
@@ -226,6 +239,14 @@ impl<'a> Seen<'a> {
             result,
             objects: self.access_and(names),
         }
+    }
+
+    /// The answer to a lookup that leads to this file. Only its attributes depend on its rights.
+    fn way_to(&self, (parent, name): (Ino, &Bytes), ino: Ino) -> Known {
+        let attributes = KnownResult::SameAs(self.key(&Operation::Getattr { ino }));
+        let mut lookup = self.name(parent, name, attributes);
+        lookup.objects.retain(|object| *object != rights(ino));
+        lookup
     }
 
     /// What a listing with attributes tells: the answers to lookups in the directory and, if it is

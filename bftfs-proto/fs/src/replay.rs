@@ -133,7 +133,9 @@ impl Writer<'_> {
         }
         Ok(match lane {
             None => Response::Replayed { executed, refused, is_short },
-            Some(_) => Response::LaneReplayed { executed, refused, is_short, time: self.now },
+            Some(_) => {
+                Response::LaneReplayed { executed, refused, is_short, time: self.now, closed: None }
+            }
         })
     }
 

@@ -1,5 +1,6 @@
 //! The file service: executes and answers encoded calls.
 
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 use bftfs_proto::config::weak;
@@ -19,8 +20,8 @@ use crate::admin::registry;
 use crate::admin::replicas;
 use crate::admin::succession;
 use crate::apply::{dry_run, execute, query};
-use crate::attributes::{FileType, ROOT, Time};
-use crate::call::{Credentials, decode_outcome, encode_outcome, encode_result};
+use crate::attributes::{Attributes, FileType, ROOT, Time};
+use crate::call::{Call, Credentials, decode_outcome, encode_outcome, encode_result};
 use crate::errno::Errno;
 use crate::files::inode::mode_bits;
 use crate::garbage::{sessions, unswept_session};
@@ -145,7 +146,11 @@ impl Service for FileSystem {
             let readmits =
                 matches!(operation, Operation::ChangeHistory(HistoryChange::Readmit { .. }));
             let waiting = if readmits { succession::waiting(state) } else { Vec::new() };
-            let outcome = execute(state, &circumstances, admitted, nudges);
+            let stat = operation.stat_after_close();
+            let mut outcome = execute(state, &circumstances, admitted, nudges);
+            if let Ok(Response::LaneReplayed { refused: 0, closed, .. }) = &mut outcome {
+                *closed = stat.and_then(|stat| self.attributes(state, context, &stat));
+            }
             if outcome == Ok(Response::Done) {
                 keys.changed.extend(waiting.into_iter().map(|(id, client)| (id, client.key)));
             }
@@ -282,6 +287,13 @@ impl FileSystem {
             founders: self.founders,
             nudges,
         });
+    }
+
+    /// The answer to a getattr, if it succeeds as a read-only request.
+    fn attributes(&self, state: &Tree, context: &Context, stat: &Call) -> Option<Box<Attributes>> {
+        let admitted = admit(state, context.client, &stat.encode(), self.level_of).ok()?;
+        let Ok(Response::Attributes(found)) = query(state, context, admitted)? else { return None };
+        Some(found.into())
     }
 
     fn circumstances(&self, context: &Context) -> Circumstances {

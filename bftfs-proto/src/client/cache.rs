@@ -373,7 +373,7 @@ impl Client {
     pub(super) fn change_starts(&mut self, tag: Tag, operation: &Bytes) {
         if let Some(cache) = &mut self.cache {
             let scope = cache.service.scope(operation);
-            cache.sets.change_starts(&scope);
+            cache.sets.change_starts(&scope, || cache.service.kept_sets(operation));
             cache.changing.insert(tag, scope);
         }
     }

@@ -90,7 +90,7 @@ impl WriteBehind {
             Some(Ok(Response::Replayed { executed, refused, is_short })) => {
                 Replayed { executed, refused, is_short, time: None }
             }
-            Some(Ok(Response::LaneReplayed { executed, refused, is_short, time })) => {
+            Some(Ok(Response::LaneReplayed { executed, refused, is_short, time, .. })) => {
                 self.log.has_lanes = Some(true);
                 Replayed { executed, refused, is_short, time: Some(time) }
             }

@@ -44,6 +44,18 @@ pub(super) fn whole_directory(
     None
 }
 
+/// The directories of a removal or a rename, and its names. Others are forgotten: the root of a
+/// confined client has two numbers, and may be known under the other.
+pub(super) fn kept_directories(operation: &Bytes) -> Vec<Object> {
+    let Ok(Call { operation, .. }) = Call::decode(operation) else { return Vec::new() };
+    let (Operation::Unlink { .. } | Operation::Rmdir { .. } | Operation::Rename { .. }) = operation
+    else {
+        return Vec::new();
+    };
+    let both = |(parent, name): (Ino, &Bytes)| [objects::file(parent), objects::name(parent, name)];
+    operation.names().flat_map(both).collect()
+}
+
 /// The key under which it is kept that a user may search a directory. No name is empty.
 fn search_key(who: &Credentials, parent: Ino) -> Bytes {
     lasting(&encode_call(who, &Operation::Lookup { parent, name: Bytes::new() }))

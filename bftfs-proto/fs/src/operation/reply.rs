@@ -244,6 +244,9 @@ pub enum Response {
         /// The agreed time. No change of this log is later, and any by the next user of its files
         /// is.
         time: Time,
+        /// If the log ends with a change of a new file that it returns: the attributes of that
+        /// file, as a getattr by the user of the change gives them.
+        closed: Option<Box<Attributes>>,
     },
     /// What is left of restores and imports.
     Succession {

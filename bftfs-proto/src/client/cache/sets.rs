@@ -33,16 +33,25 @@ impl Sets {
         self.all.insert(set, (watch, members.into_iter().collect()));
     }
 
-    /// An operation with this scope is sent.
-    pub(super) fn change_starts(&mut self, scope: &Scope) {
+    /// An operation with this scope is sent. See [`crate::caching::Caching::kept_sets`].
+    pub(super) fn change_starts(&mut self, scope: &Scope, kept: impl FnOnce() -> Vec<Object>) {
         match scope {
-            Scope::Objects(within) if self.members < MEMBERS_MAX => {
-                for set in within {
-                    let Some((_, members)) = self.all.get_mut(set) else { continue };
-                    self.members += within.iter().filter(|it| members.insert(**it)).count();
-                }
+            _ if self.members >= MEMBERS_MAX || self.all.is_empty() => *self = Self::default(),
+            Scope::Objects(within) => self.add(within),
+            Scope::Everything => {
+                let kept = kept();
+                self.all.retain(|set, _| kept.contains(set));
+                self.members = self.all.values().map(|(_, it)| SET_MEMBERS + it.len()).sum();
+                self.add(&kept);
             }
-            Scope::Objects(_) | Scope::Everything => *self = Self::default(),
+        }
+    }
+
+    /// Each of these objects may be added to each set among them.
+    fn add(&mut self, objects: &[Object]) {
+        for set in objects {
+            let Some((_, members)) = self.all.get_mut(set) else { continue };
+            self.members += objects.iter().filter(|it| members.insert(**it)).count();
         }
     }
 

@@ -105,6 +105,12 @@ impl Net {
         self.perform(file.mount, FileCall::Sync(file.open))
     }
 
+    /// close(2) of a descriptor that has a duplicate.
+    #[track_caller]
+    pub fn close(&mut self, Descriptor { mount, open, .. }: Descriptor) {
+        self.perform(mount, FileCall::Flush { open, owner: 1 }).unwrap();
+    }
+
     /// F_SETLK of the first byte.
     #[track_caller]
     pub fn lock(&mut self, Descriptor { mount, open, .. }: Descriptor, kind: LockKind) -> Outcome {

@@ -24,7 +24,7 @@ fn made(net: &mut Net) -> (usize, Ino) {
 }
 
 /// The outcome of a lookup, and whether it came without a request.
-fn look(net: &mut Net, mount: usize, parent: Ino, name: &str) -> (Outcome, bool) {
+pub(crate) fn look(net: &mut Net, mount: usize, parent: Ino, name: &str) -> (Outcome, bool) {
     let ticket = net.begin_plain(mount, lookup(parent, name));
     let is_cached = net.outcomes.contains_key(&ticket);
     (net.wait(ticket).expect("an answer"), is_cached)
@@ -115,6 +115,22 @@ fn so_is_one_that_the_mount_has_renamed() {
         Operation::Rename { parent: ROOT, name, new_parent: top, new_name, mode, keep: false };
     net.plain(maker, rename).unwrap();
     assert_eq!(ino(&look(net, maker, top, "new").0), old);
+}
+
+#[test]
+fn renames_and_removals_in_a_directory_leave_its_absent_names_known() {
+    let net = &mut Net::new(4);
+    let (maker, top) = made(net);
+    let file = net.make_file(maker, top, "draft");
+    let (name, new_name, mode) = ("draft".into(), "final".into(), RenameMode::Replace);
+    let rename =
+        Operation::Rename { parent: top, name, new_parent: top, new_name, mode, keep: false };
+    net.plain(maker, rename).unwrap();
+    assert_eq!(look(net, maker, top, "second"), (ABSENT, true));
+    assert_eq!(look(net, maker, top, "draft").0, ABSENT);
+    assert_eq!(ino(&look(net, maker, top, "final").0), file);
+    net.plain(maker, Operation::Unlink { parent: top, name: "final".into(), keep: false }).unwrap();
+    assert_eq!(look(net, maker, top, "third"), (ABSENT, true));
 }
 
 /// Another thread has found the directory, and has made a file whose lookup is not cached.

@@ -51,6 +51,7 @@ mod old_delays;
 mod one_backup;
 mod openings;
 mod own_changes;
+mod own_lookups;
 mod own_requests;
 mod pages;
 mod periods;
