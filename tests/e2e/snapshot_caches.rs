@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use bftfs_dev::{MountGuard, MountMode};
-use rustix::fs::{AtFlags, Mode, OFlags, open, statat};
+use rustix::fs::{AtFlags, Mode, OFlags, open, sendfile, statat};
 use rustix::io::Errno;
 use rustix::process::Signal;
 
@@ -214,6 +214,23 @@ fn a_narrower_policy_reaches_open_files_and_mappings() {
 #[test]
 fn a_revocation_reaches_open_files_and_mappings() {
     takes_away(&["revoke", "dev"], Errno::ACCESS);
+}
+
+#[test]
+fn an_erasure_reaches_the_pages_of_mounts_without_a_cache() {
+    with_cluster(1, |lab| {
+        let _mounts = scene(lab)?;
+        let live = mount(lab, "live", &["-ocache=none"])?;
+        let old = mount(lab, "uncached", &["-ocache=none,snapshot=s"])?;
+        let sink = File::options().write(true).open("/dev/null")?;
+        let send = |file: &File| sendfile(&sink, file, Some(&mut 0), 1);
+        let mut files = Vec::new();
+        for root in [&live.point().join(".snapshots/s"), old.point()] {
+            ensure!(send(files.push_mut(File::open(root.join("cases/17/scan"))?)) == Ok(1));
+        }
+        admin(lab, &["erase", "cases/17/scan"])?;
+        until("sendfile gives EIO", || Ok(files.iter().all(|file| send(file) == Err(Errno::IO))))
+    });
 }
 
 #[test]

@@ -95,10 +95,10 @@ impl Snapshots {
         self.is_all && self.volume.policy().caches
     }
 
-    /// Whether the kernel may keep something of this file. For a live one, that takes no lock.
+    /// Whether what the kernel gets of this file goes on record. For a live one, that takes no
+    /// lock. Without a cache there is no cover, but mappings and sendfile use pages all the same.
     pub(super) fn keep(&self, node: INodeNo) -> bool {
         (self.is_all || is_of_snapshots(Ino(number(node))))
-            && self.volume.policy().caches
             && *self.has_thread.get_or_init(|| self.start())
     }
 
@@ -110,9 +110,7 @@ impl Snapshots {
         let (connection, kernel) = (self.volume.connection().clone(), self.kernel.clone());
         let thread = thread::Builder::new().name("snapshots".to_owned());
         if let Err(error) = thread.spawn(move || drop_when_due(&connection, &kernel)) {
-            warn!(
-                "cannot start a thread, so snapshots are read without the kernel's cache: {error}"
-            );
+            warn!("cannot start a thread, so erasures do not reach mappings: {error}");
             return false;
         }
         let records = self.records().clone();
@@ -136,7 +134,11 @@ impl Snapshots {
     /// Whether attributes and names of this file may get a lifetime. On a shared mount, the replicas
     /// have to see each user. With `-o actimeo`, an answer may be an old one.
     fn gives_lifetimes(&self, node: INodeNo) -> bool {
-        self.keep(node) && !self.volume.policy().is_shared && !self.volume.attribute_cache().is_on()
+        let policy = self.volume.policy();
+        policy.caches
+            && !policy.is_shared
+            && !self.volume.attribute_cache().is_on()
+            && self.keep(node)
     }
 
     /// To be called before attributes are asked for.
