@@ -132,3 +132,26 @@ fn a_queued_write_times_out_and_no_later_change_overtakes_it() {
         Ok(())
     });
 }
+
+#[test]
+fn no_change_overtakes_streamed_parts_after_a_timeout_of_another_call() {
+    with_cluster(1, |lab| {
+        let ([cluster, certificate, key], replica) =
+            (lab.cluster.client_files("admin"), lab.cluster.replica(0)?);
+        let timeout = bound(Duration::from_secs(3)).min(Duration::from_secs(8));
+        let files = Files::connect_with_timeout(cluster, certificate, key, timeout)?;
+        let mut file = create_large(&files, "f")?;
+        file.write_at("a", 0)?;
+        replica.signal(Signal::STOP)?;
+        let queued = file.write_all(b"ab");
+        let causes = [cause(file.set_len(1)), cause(files.create_dir("early"))];
+        replica.signal(Signal::CONT)?;
+        queued?;
+        assert!(matches!(causes, [Some(Cause::NoAnswer(_)), Some(Cause::NoAnswer(_))]));
+
+        assert!((0..ATTEMPTS).any(|attempt| files.create_dir(format!("late{attempt}")).is_ok()));
+        // It must not have been sent while parts were queued.
+        assert_eq!(cause(connect(lab)?.metadata("early")), Some(Errno::ENOENT.into()));
+        Ok(())
+    });
+}

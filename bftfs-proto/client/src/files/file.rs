@@ -151,7 +151,7 @@ impl File {
     /// Writes all of `data` to a [large](OpenOptions::large) file, and closes it. So the delegation
     /// is returned with the last parts.
     pub(super) fn fill(mut self, data: &[u8], append: bool) -> Result<(), Cause> {
-        let filled = self.write_parts((0, append), data);
+        let filled = self.minding_queue(self.write_parts((0, append), data));
         if let Err(Cause::NoAnswer(_)) = filled {
             self.is_closed = true;
             self.files.session.close(self.open);
@@ -189,8 +189,8 @@ impl File {
                 written @ Err(Cause::NoAnswer(_)) => written,
                 // Also after a refusal, so that only a timeout leaves parts behind.
                 written if turn.is_some() && !may_queue => {
-                    let synced = self.sync();
-                    written.and_then(|end| synced.map(|()| end))
+                    // Only this sync reports a loss.
+                    self.sync().and(written)
                 }
                 written => written,
             }
@@ -198,12 +198,11 @@ impl File {
     }
 
     fn write_parts(&self, (offset, append): (u64, bool), data: &[u8]) -> Result<u64, Cause> {
-        let call = |write| self.change(write);
-        self.minding_queue(self.files.write_parts((self.ino, offset, append), data, call))
+        self.files.write_parts((self.ino, offset, append), data, |write| self.change(write))
     }
 
     fn sync(&self) -> Result<(), Cause> {
-        self.minding_queue(self.call(FileCall::Sync(self.open)).map(drop))
+        self.call(FileCall::Sync(self.open)).map(drop)
     }
 
     /// After a timeout, the file client goes on sending the queued parts of a large file.
@@ -236,7 +235,7 @@ impl File {
         action: &'static str,
         work: impl FnOnce() -> Result<T, Cause>,
     ) -> Result<T, FileError> {
-        work().map_err(|cause| {
+        self.minding_queue(work()).map_err(|cause| {
             let error = FileError::about(action, &self.path)(cause);
             let is_loss =
                 matches!(cause, Cause::Refused(Errno::EIO) | Cause::NoAnswer(Failure::SessionLost))
