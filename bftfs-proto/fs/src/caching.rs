@@ -49,7 +49,7 @@ impl Caching for FileSystem {
     }
 
     fn kept_sets(&self, operation: &Bytes) -> Vec<Object> {
-        absent::kept_directories(operation)
+        absent::kept_directory(operation)
     }
 
     /// Names lead to the attributes of their files, which are kept once for each user. So neither

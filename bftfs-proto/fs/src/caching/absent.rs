@@ -44,16 +44,19 @@ pub(super) fn whole_directory(
     None
 }
 
-/// The directories of a removal or a rename, and its names. Others are forgotten: the root of a
-/// confined client has two numbers, and may be known under the other.
-pub(super) fn kept_directories(operation: &Bytes) -> Vec<Object> {
+/// The directory of a removal, or of a rename within one, and the names. No other is kept: the root
+/// of a confined client has two numbers, and may be known under the other.
+pub(super) fn kept_directory(operation: &Bytes) -> Vec<Object> {
     let Ok(Call { operation, .. }) = Call::decode(operation) else { return Vec::new() };
-    let (Operation::Unlink { .. } | Operation::Rmdir { .. } | Operation::Rename { .. }) = operation
-    else {
-        return Vec::new();
-    };
-    let both = |(parent, name): (Ino, &Bytes)| [objects::file(parent), objects::name(parent, name)];
-    operation.names().flat_map(both).collect()
+    if let Operation::Unlink { parent, .. }
+    | Operation::Rmdir { parent, .. }
+    | Operation::Rename { parent, .. } = operation
+        && operation.names().all(|(directory, _)| directory == parent)
+    {
+        let names = operation.names().map(|(_, name)| objects::name(parent, name));
+        return names.chain([objects::file(parent)]).collect();
+    }
+    Vec::new()
 }
 
 /// The key under which it is kept that a user may search a directory. No name is empty.

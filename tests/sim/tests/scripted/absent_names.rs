@@ -1,9 +1,11 @@
 //! A mount knows which names are absent from a directory that it has made or listed.
 
 use bftfs_fs::{
-    Errno, Ino, Operation, Outcome, ROOT, RenameMode, Response, SetAttributes, XattrMode,
+    Errno, Ino, Operation, Outcome, ROOT, RegisteredClient, RenameMode, Response, Rule,
+    SetAttributes, XattrMode,
 };
 use bftfs_proto::message::{Message, Reply, Tag};
+use bftfs_proto::types::ClientId;
 use bftfs_sim::scripted::End::Mount;
 use bftfs_sim::scripted::*;
 
@@ -131,6 +133,25 @@ fn renames_and_removals_in_a_directory_leave_its_absent_names_known() {
     assert_eq!(ino(&look(net, maker, top, "final").0), file);
     net.plain(maker, Operation::Unlink { parent: top, name: "final".into(), keep: false }).unwrap();
     assert_eq!(look(net, maker, top, "third"), (ABSENT, true));
+}
+
+#[test]
+fn a_rename_to_the_other_number_of_a_confined_root_is_noticed() {
+    let net = &mut Net::new(4);
+    let (admin, maker) = (net.mount(1), net.mount_with(2, key(102), true));
+    let top = ino(&net.plain(maker, mkdir(ROOT, "top")));
+    let file = net.make_file(maker, top, "old");
+    let rule = Some(Rule { subtree: Some(top), ..Rule::default() });
+    let record = RegisteredClient { rule, ..RegisteredClient::default() };
+    net.call(admin, Operation::SetClient { client: ClientId(2), record }).unwrap();
+    assert_eq!(look(net, maker, top, "second"), (ABSENT, false));
+    assert_eq!(look(net, maker, top, "new"), (ABSENT, true));
+    let (name, new_name, mode) = ("old".into(), "new".into(), RenameMode::Replace);
+    let rename =
+        Operation::Rename { parent: top, name, new_parent: ROOT, new_name, mode, keep: false };
+    net.plain(maker, rename).unwrap();
+    assert_eq!(look(net, maker, top, "third").0, ABSENT);
+    assert_eq!(ino(&look(net, maker, top, "new").0), file);
 }
 
 /// Another thread has found the directory, and has made a file whose lookup is not cached.
