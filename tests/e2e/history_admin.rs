@@ -148,11 +148,32 @@ fn the_status_and_the_metrics_show_a_schedule_its_first_snapshot_and_retention()
 }
 
 #[test]
+fn the_default_reservation_fits_a_log_unless_there_is_a_grace() {
+    with_cluster(1, |lab| {
+        run(lab, "capacity --bytes 1T --inodes 16M --memory 12G")?;
+        run(lab, "retain audit --for 7y")?;
+        let gets = |bytes: &str, shown: &str| {
+            run(lab, &format!("reserve audit --bytes {bytes}"))?;
+            has(&run(lab, "reservations")?, &[shown]);
+            anyhow::Ok(())
+        };
+        gets("1G", "inodes, 420.00 MiB of")?;
+        gets("100M", "6400 inodes, 200.00 MiB of")?;
+        gets("1M", "1024 inodes, 2.00 MiB of")?;
+        gets("0", "0 inodes, 0 B of")?;
+        run(lab, "capacity --memory 1G")?;
+        gets("1G", "inodes, 64.00 MiB of")?;
+        run(lab, "retain audit --for 7y --grace 1h")?;
+        gets("1G", "inodes, 1.00 MiB of")
+    });
+}
+
+#[test]
 fn a_log_spends_its_reservation_and_names_its_author() {
     with_cluster(1, |lab| {
         let http = Http::serve(lab)?;
         run(lab, "retain a\"b --for 7y")?;
-        has(&run(lab, "reserve a\"b --client dev --bytes 1000B")?, &["--memory in 0 days"]);
+        run(lab, "reserve a\"b --client dev --bytes 1000B")?;
         let mount = lab.mount("mnt", MountMode::Strict)?;
         let mut log = fs::File::create(mount.point().join("a\"b/x y\n"))?;
         run(lab, "snapshot take empty")?;

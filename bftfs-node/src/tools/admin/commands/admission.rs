@@ -66,6 +66,21 @@ fn is_or_will_be_retained(session: &Session, top: &[u8]) -> anyhow::Result<bool>
     Ok(is_asked || session.history()?.retained.iter().any(|it| it.name == top))
 }
 
+/// Whether a retained directory has a grace, once the requests of this administrator are approved.
+pub(super) fn has_or_will_have_grace(session: &Session, top: &[u8]) -> anyhow::Result<bool> {
+    for request in session.requests()?.of(session.id) {
+        if let Operation::ChangeHistory(change) = &request.change
+            && let HistoryChange::RetainWith { name, grace_secs: Some(secs), .. } = change
+            && name == top
+        {
+            return Ok(*secs > 0);
+        }
+    }
+    let ino = session.history()?.retained.iter().find(|it| it.name == top).map(|it| it.ino);
+    let terms = session.retention()?.map(|it| it.terms).unwrap_or_default();
+    Ok(terms.iter().any(|(its, terms)| Some(*its) == ino && terms.grace_secs > 0))
+}
+
 /// The client with this id or name whose admission this administrator asks for.
 pub(super) fn asked_client(session: &Session, which: &str) -> anyhow::Result<Option<ClientId>> {
     let requests = session.requests()?;
