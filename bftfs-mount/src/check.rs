@@ -31,7 +31,8 @@ const OUTDATED: &str = "of the changes of replicas, and cannot be written. After
     `bftfs-node admin set NAME --out FILE`";
 
 /// Prints which replicas answer, and how fast the cluster and the mount do. Returns whether the
-/// cluster works and has the level that a mount needs.
+/// cluster works and has the level that a mount needs, and with `--all-replicas` whether all
+/// answer.
 ///
 /// # Errors
 /// If a file cannot be used.
@@ -81,7 +82,7 @@ pub fn run(cli: &Cli) -> anyhow::Result<bool> {
     }
     // Otherwise the session expires.
     let _closed = client.close();
-    Ok(may_mount)
+    Ok(may_mount && (!cli.all_replicas || readiness.missing.is_empty()))
 }
 
 /// If a reader such as head(1) has left, the session is still closed, and the exit status is true.

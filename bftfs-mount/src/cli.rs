@@ -109,6 +109,10 @@ pub struct Cli {
     /// others. Exit status 32 if the cluster does not work, or its level is too low.
     #[arg(long, conflicts_with = "daemon")]
     pub check: bool,
+    /// With --check, also exit with 32 unless every replica answers. A mount works without some, so
+    /// a closed port can go unnoticed.
+    #[arg(long, requires = "check")]
+    pub all_replicas: bool,
     /// Set by `--daemon` in the process that serves: its standard output is a pipe to the process
     /// that waits.
     #[arg(long, hide = true, conflicts_with = "daemon")]

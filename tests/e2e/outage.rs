@@ -151,14 +151,15 @@ fn a_check_tells_why_a_mount_is_stuck() {
         let (status, said) = check(Stdio::piped())?;
         ensure!(status == Some(0) && said.matches(": answers").count() == 4, "{status:?}: {said}");
         ensure!(said.contains("agrees on a call") && said.contains("mnt answers in"), "{said}");
-        let mut bare = Command::new(find("bftfs-mount")?);
-        bare.arg("--check").arg(mount.point()).env("BFTFS_DIR", lab.directory("no-keys")?);
-        let bare = bare.output()?;
+        let mut all = Command::new(find("bftfs-mount")?);
+        all.args(["--check", "--all-replicas"]).arg(mount.point());
+        let bare = all.env("BFTFS_DIR", lab.directory("no-keys")?).output()?;
         ensure!(bare.status.success(), "it does not take the files of the mount: {bare:?}");
         let two = two_backups(lab)?;
-        for id in two {
-            lab.cluster.kill(id)?;
-        }
+        lab.cluster.kill(two[0])?;
+        ensure!(check(Stdio::piped())?.0 == Some(0), "three replicas suffice for a mount");
+        ensure!(all.output()?.status.code() == Some(32), "it overlooks a missing replica");
+        lab.cluster.kill(two[1])?;
         let (status, said) = check(Stdio::piped())?;
         ensure!(status == Some(32), "{status:?}: {said}");
         ensure!(

@@ -161,7 +161,8 @@ fn settings(mut cli: Cli) -> Result<BTreeMap<&'static str, String>> {
         all.insert(map, format!("{ranges:?}"));
     }
     all.extend(fields!(Cli = cli, cluster cert key own_bytes cache_bytes timeout connect_timeout
-        renewal stats_socket http rescue_dir log; mode options daemon check background mountpoint));
+        renewal stats_socket http rescue_dir log;
+        mode options daemon check all_replicas background mountpoint));
     all.extend(fields!(MountOptions = options, allow_other default_permissions diratime page_cache
         cache sync commit fsname subtype; read_only dev suid exec symfollow rdirplus mode));
     all.extend(fields!(FurtherOptions = further, actimeo write_behind async_append async_write
