@@ -31,7 +31,7 @@ admin() {
 # The cluster runs the mount, so that it ends however the test does.
 bftfs-mount() {
     local client=alice point=${!#} options=("${@:2:$#-2}")
-    [[ $point != */b && $point != */backup ]] || client=bob
+    [[ $point != */b && $point != */snapshot ]] || client=bob
     [[ $client == bob || ! $FIRST_ID ]] ||
         options+=(-o "uidmap=0:$FIRST_ID:65536,gidmap=0:$FIRST_ID:65536")
     [[ $1 == --daemon ]] && mkdir -p "$point" &&

@@ -25,5 +25,5 @@ echo forged >b/data/1
 through_outage touch go
 wait "${job:?}"
 restic restore latest --target restored
-same data "restored$TOP/backup/data"
+same data "restored$TOP/snapshot/data"
 [[ $(back_up) =~ Files:\ +0\ new,\ +1\ changed,\ +19\ unmodified ]]
