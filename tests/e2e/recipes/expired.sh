@@ -34,7 +34,16 @@ admin expired cases --older-than 0 --json >said
 grep -F '"path":"/cases/new\\x0aline/empty"' said
 fails 'only one' admin --json expired cases --older-than 0 --null
 
-# Nothing is removed from a local disk, through a mount that follows links, or by half a list.
+# Each write is one whole path, so that no interruption leaves a part of one in a pipe.
+python3 -c 'import socket, subprocess
+ours, its = socket.socketpair(type=socket.SOCK_SEQPACKET)
+with its: subprocess.Popen(["bash", "-c", "admin expired cases --older-than 0 --null"], stdout=its)
+writes = list(iter(lambda: ours.recv(1 << 16), b""))
+assert b"cases/new\nline/empty\0" in writes, writes
+assert all(write.index(0) == len(write) - 1 for write in writes), writes'
+
+# Nothing is removed from a local disk, or through a mount that follows links.
+# The recipe fails if its search does.
 mkdir -p local/a/cases/old/many
 # A trace would have the text of the recipe's error.
 (set +x; TOP=$TOP/local fails 'not mounted' remove_all)
@@ -42,7 +51,7 @@ on_b=$(printed 'admin expired' | sed 's/than 7y/than 0/; s,/a\b,/b,')
 (set +x; fails 'not mounted' bash -c "$on_b")
 (
     # shellcheck disable=SC2317 # The recipe calls it.
-    admin() { printf 'cases/old/one\0cases/old/two'; return 1; }
+    admin() { return 1; }
     fails '' remove_all
 )
 [[ -d local/a/cases/old/many && $(find b/cases | wc -l) == "$all" ]]

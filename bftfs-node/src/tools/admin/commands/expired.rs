@@ -1,7 +1,9 @@
 //! `bftfs-node admin expired`: the names that may be removed, in an order in which `rm -d` can.
 
 use std::collections::BTreeSet;
+use std::fs::File;
 use std::io::{self, Write as _};
+use std::os::fd::AsFd as _;
 
 use anyhow::{Context as _, bail, ensure};
 use bftfs_fs::history::HistoryQuestion;
@@ -24,7 +26,8 @@ use crate::tools::{progress::progress_names, text::shown};
     were made with mode 0, a directory to which a client is confined, and each directory above \
     a name that is left out.\n\n\
     --json prints a line with `path` and `inode` for each name. --null leaves out paths of \
-    more than 4095 bytes, which rm cannot take, and warns.")]
+    more than 4095 bytes, which rm cannot take, and warns. A pipe gets only whole paths, even if \
+    the command is killed.")]
 pub(super) struct Expired {
     #[command(flatten)]
     top: arguments::RetainedPath,
@@ -45,6 +48,9 @@ pub(super) fn expired(session: &Session, options: &Expired, as_json: bool) -> an
     // A client cannot work without the directory to which it is confined.
     let roots = session.clients()?.into_iter().filter_map(|it| it.client.rule?.subtree);
     let (roots, bar) = (roots.collect::<BTreeSet<_>>(), progress_names("searching"));
+    // A pipe takes a write of up to 4096 bytes whole or not at all. The buffer of `Stdout` would
+    // split a path at a newline, and a list that broke off there would name another file.
+    let mut out = File::from(io::stdout().as_fd().try_clone_to_owned()?);
     // For each name on the way down: its inode, the last cookie below it, the length of its path,
     // and whether it is to be listed.
     let (mut open, mut has_long) = (vec![(top, 0, path.len(), false)], false);
@@ -79,7 +85,7 @@ pub(super) fn expired(session: &Session, options: &Expired, as_json: bool) -> an
                 let object = as_json.then(|| json!({ "path": text, "inode": ino }).to_string());
                 let text = object.unwrap_or(text);
                 let line = if null { [&path[..], b"\0"] } else { [text.as_bytes(), b"\n"] };
-                bar.suspend(|| io::stdout().write_all(&line.concat()))?;
+                bar.suspend(|| out.write_all(&line.concat()))?;
             } else if let Some((.., is_listed)) = open.last_mut() {
                 *is_listed = false;
             }
@@ -89,5 +95,5 @@ pub(super) fn expired(session: &Session, options: &Expired, as_json: bool) -> an
     if has_long {
         eprintln!("warning: paths of more than {PATH_BYTES_MAX} bytes are left out with --null");
     }
-    Ok(io::stdout().flush()?)
+    Ok(())
 }
