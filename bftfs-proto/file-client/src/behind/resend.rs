@@ -29,7 +29,7 @@ use super::{Rescue, Submission, WriteBehind, write_bytes_max};
 const TICKETS: u64 = 7 << 61;
 /// The pause before one is repeated that has not left this mount, in nanoseconds.
 const RETRY_NANOS: u64 = 1_000_000_000;
-const CONFLICT: &str = "another mount has changed or removed the file meanwhile";
+const CONFLICT: &str = "the file may have changed meanwhile, or was removed";
 const OLD_LEVEL: &str = "below level 6 the replicas cannot check that the file is unchanged";
 const UNKNOWN: &str = "it cannot be known whether the replicas have them";
 
