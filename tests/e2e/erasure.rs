@@ -41,7 +41,7 @@ fn no_file_of_a_replica_and_no_cold_object_has_an_erased_tree_after_the_purge() 
             getfattr -n system.bftfs.retention $it | grep 'erased at=20'
         done
         fails 'Input/output error' readlink -v n/.snapshots/monday/data/7/link
-        [[ $(ls n/data) == 8 && $(cat <&3) == 'to be erased' ]]
+        [[ $(ls n/data) == 8 ]]; fails 'Stale file handle' cat <&3
         exec 3<&-; umount n
         for id in 0 1 2 3; do purge $id & purges+=($!); done
         for it in "${purges[@]}"; do wait $it; done

@@ -72,7 +72,12 @@ impl Reference {
             if is_live && self.files[&ino].names.is_empty() {
                 self.history.former_ctimes.entry((ino, at.now)).or_insert(changed);
                 self.take_name(at.now, dir, &name);
-                self.settle(at, ino, false).unwrap();
+                if self.stat(ino).nlink > 0 || file.is_dir() {
+                    self.settle(at, ino, false).unwrap();
+                } else {
+                    self.history.periods.remove(&ino);
+                    self.bury();
+                }
             }
             if !is_named(self, ino) {
                 self.history.erased.insert(ino);

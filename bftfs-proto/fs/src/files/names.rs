@@ -316,9 +316,14 @@ impl Writer<'_> {
         dentry: Dentry,
         keep: bool,
     ) -> Option<Ino> {
+        self.remove_entry(parent, name, dentry);
+        self.lose_name(dentry.ino, parent, keep)
+    }
+
+    /// Removes a name from its directory, but not from its inode.
+    pub(crate) fn remove_entry(&mut self, parent: Ino, name: &[u8], dentry: Dentry) {
         self.end_grace_of_others(dentry.ino);
         self.detach(parent, name, dentry);
         self.edit_superblock(|superblock| superblock.used_bytes -= entry_bytes(name));
-        self.lose_name(dentry.ino, parent, keep)
     }
 }

@@ -1,9 +1,11 @@
 //! Erasure: the names at and below a path go, and their files lose their contents in all snapshots
 //! (decision 0072).
 //!
-//! 1. A *walk* meets each name that a directory has or had, and removes those that it has.
+//! 1. A *walk* meets each name that a directory has or had, and removes those that it has. A file
+//!    is freed with its last one, even if it is open.
 //! 2. A file that it meets, and that has no name left, gets a [`Tombstone`]. Reads fail from then.
-//! 3. The past contents of that file are *dropped*, and again when a mount has let it go.
+//! 3. The past contents of that file are *dropped*. If a client had removed it before, that is
+//!    repeated when the last mount has let it go.
 //!
 //! Only the approval and the reports of replicas do this work. Any other client would not know
 //! that its own operation has changed what it caches.
@@ -261,11 +263,15 @@ impl Writer<'_> {
         } else if number != LIVE {
             self.mark(ino, scope);
         } else if !self.reader().is_surely_held(ino, scope.top) {
+            self.remove_entry(parent, name, dentry);
             if inode.nlink > 1 {
                 let unlinked = Unlinked { by_erasure: now, changed, ..unlinked };
                 layout::store(self.tree, &keys::unlinked(ino), &unlinked);
+                self.lose_name(ino, parent, false);
+            } else {
+                // In limbo, any mount could still open it, and a backup would copy it.
+                self.free(ino, &inode);
             }
-            self.remove_name(parent, name, dentry, false);
             self.mark(ino, scope);
         }
     }

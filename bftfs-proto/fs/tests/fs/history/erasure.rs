@@ -6,7 +6,7 @@ use bftfs_fs::{
     Errno, GarbageRounds, Ino, Operation, ROOT, RenameMode, Response, Rule, Sought, Touch, check,
     removed_files,
 };
-use bftfs_proto::types::Wall;
+use bftfs_proto::types::{SessionId, Wall};
 
 use super::rig::*;
 use crate::harness::*;
@@ -109,6 +109,19 @@ fn replaced_and_removed_files_go_too_and_an_erasure_of_the_name_alone_is_complet
     ] {
         assert_eq!(host.by(ADMIN, erase_all(path, asked)), Err(errno), "{path}");
     }
+}
+
+#[test]
+fn an_erased_file_does_not_wait_for_other_mounts() {
+    let mut host = host();
+    let top = host.retain("a");
+    let ino = host.file(top, "f");
+    let own = std::mem::replace(&mut host.session, SessionId(2));
+    host.order(Operation::Subscribe { seen: 0 }).unwrap();
+    host.session = own;
+    host.erase("a/f");
+    assert_eq!(host.order(read(ino, 0, 7)), Err(Errno::ESTALE));
+    assert!(!host.has_keys(&[table::BLOCK]));
 }
 
 #[test]
