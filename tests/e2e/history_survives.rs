@@ -50,7 +50,7 @@ mod long {
                     .arg(&former))?;
             }
             start_all(lab)?;
-            admin(lab, &["readmit", "alice"])?;
+            admin(lab, &["readmit", "dev"])?;
             past.check(lab).context("after a restore")?;
 
             // A backup waits until this replica has all that was acknowledged.
@@ -63,7 +63,7 @@ mod long {
                 run(node(lab, "format", id)?.arg("--import").arg(&archive))?;
             }
             start_all(lab)?;
-            admin(lab, &["readmit", "alice"])?;
+            admin(lab, &["readmit", "dev"])?;
             past.check(lab).context("after an import")
         });
     }

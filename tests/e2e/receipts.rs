@@ -301,7 +301,7 @@ mod long {
             next_day() {
                 sync m/t
                 while [[ ${days[*]} == *$(date -ud '-2 seconds' +%FT%H%MZ) ]]; do sleep 1; done
-                admin snapshot schedule day --every 1y --keep $((${#days[@]} + 1))y
+                admin snapshot schedule day --every 1y --keep $((${#days[@]} + 367))d
                 until day=$(admin snapshot list | grep -o 'day-[^ ]*Z' | tail -1) &&
                     [[ ${days[*]} != *$day ]]; do sleep 0.1; done
                 days+=($day)

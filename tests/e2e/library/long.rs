@@ -3,7 +3,7 @@
 use bftfs_client::{Cause, Errno, Files};
 use bftfs_dev::wait_until;
 
-use super::{connect, open};
+use super::{cause, connect, open};
 use crate::admin::admin;
 use crate::lab::with_cluster;
 use crate::timing::HUNG;
@@ -22,7 +22,8 @@ fn a_file_whose_lock_ended_with_the_session_says_so() {
         other.lock()?;
         let set = "set dev --read-write --subtree / --uids any --gids any --squash none";
         admin(lab, &set.split(' ').collect::<Vec<_>>())?;
-        assert!(wait_until(HUNG, || files.write("g", "").is_ok()));
+        let is_stopped = || cause(files.write("g", "")) == Some(Errno::EIO.into());
+        assert!(wait_until(HUNG, is_stopped), "the lock may have protected any file");
         for result in [file.append("x"), file.read_at(&mut [0], 0).map(drop), file.try_lock()] {
             let error = result.expect_err("its lock is lost");
             assert_eq!(error.cause, Cause::Refused(Errno::EIO));
@@ -32,6 +33,7 @@ fn a_file_whose_lock_ended_with_the_session_says_so() {
         idle.append("an idle program keeps its session")?;
         other.close()?;
         file.close()?;
+        files.write("g", "")?;
         Ok(open(&files)?.try_lock()?)
     });
 }

@@ -28,7 +28,8 @@ const OFFSET_MAX: u64 = i64::MAX as u64;
 /// its position and its locks: to exclude each other, each opens its own.
 ///
 /// The replicas close a session that they have not heard from for 90 s, and release its locks. If a
-/// file had some, reads, writes and new locks give EIO until it is opened again.
+/// file has lost one for good, reads, writes and new locks give EIO until it is opened again. If
+/// that was exclusive, so do all changes by its user, until the file is unlocked or closed.
 ///
 /// Dropping it is [`Self::close`] without the error, and so may block.
 #[derive(Debug)]
