@@ -131,8 +131,8 @@ impl Snapshots {
         })
     }
 
-    /// Whether attributes and names of this file may get a lifetime. On a shared mount, the replicas
-    /// have to see each user. With `-o actimeo`, an answer may be an old one.
+    /// Whether attributes and names of this file may get a lifetime. On a shared mount, the
+    /// replicas have to see each user. With `-o actimeo`, an answer may be an old one.
     fn gives_lifetimes(&self, node: INodeNo) -> bool {
         let policy = self.volume.policy();
         policy.caches

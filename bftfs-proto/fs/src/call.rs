@@ -13,7 +13,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::attributes::Time;
 use crate::operation::{Operation, Outcome, Response};
-use crate::sessions::delegation::unmarked_file;
 
 /// Maximum number of supplementary groups of a caller. A call with more is refused.
 pub const GROUPS_MAX: usize = 1024;
@@ -110,15 +109,6 @@ impl Operation {
         let Self::IfUnchanged { since, data } = self else { return None };
         let call = Call::decode(data).ok()?;
         call.operation.resendable_file().map(|_| (call, *since))
-    }
-
-    /// The getattr whose answer is `closed` in [`Response::LaneReplayed`](crate::Response).
-    pub(crate) fn stat_after_close(&self) -> Option<Call> {
-        let Self::LaneLog { entries, returned, data, .. } = self else { return None };
-        let start = data.len().checked_sub(entries.last()?.bytes as usize)?;
-        let Call { credentials, operation } = Call::decode(&data.slice(start..)).ok()?;
-        let ino = unmarked_file(operation.resendable_file().filter(|it| returned.contains(it))?)?;
-        Some(Call { credentials, operation: Self::Getattr { ino } })
     }
 }
 

@@ -157,7 +157,8 @@ impl File {
             self.is_closed = true;
             self.files.session.close(self.open);
         }
-        filled.and(self.close_once())
+        let closed = self.close_once();
+        filled.and(closed)
     }
 
     fn read_part(&self, part: &mut [u8], offset: u64) -> Result<usize, Cause> {

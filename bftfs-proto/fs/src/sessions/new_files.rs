@@ -11,13 +11,14 @@ use bftfs_state::Tree;
 use bytes::Bytes;
 
 use crate::attributes::{Attributes, Ino};
+use crate::call::Call;
 use crate::errno::Errno;
 use crate::files::acl::AclKind;
 use crate::files::xattr::xattr_bytes;
 use crate::layout::{self, COOKIE_FIRST, Dentry, FILES_WANTED_KEY, Inode, Superblock, mark};
 use crate::objects;
-use crate::operation::{FileGrant, Outcome, Response};
-use crate::sessions::delegation::{self, Delegation, new_top, recall};
+use crate::operation::{FileGrant, Operation, Outcome, Response};
+use crate::sessions::delegation::{self, Delegation, new_top, recall, unmarked_file};
 use crate::state::{Reader, Writer};
 
 /// A file that inherits a longer ACL is not delegated, so that the answer stays small.
@@ -43,6 +44,17 @@ impl FileGrant {
         layout::store(tree, &layout::dentry_key(parent, name), &dentry);
         let superblock = Superblock { used_bytes: inode.held, ..Superblock::of(tree) };
         layout::store(tree, layout::SUPERBLOCK_KEY, &superblock);
+    }
+}
+
+impl Operation {
+    /// The getattr whose answer is `closed` in [`Response::LaneReplayed`].
+    pub(crate) fn stat_after_close(&self) -> Option<Call> {
+        let Self::LaneLog { entries, returned, data, .. } = self else { return None };
+        let start = data.len().checked_sub(entries.last()?.bytes as usize)?;
+        let Call { credentials, operation } = Call::decode(&data.slice(start..)).ok()?;
+        let ino = unmarked_file(operation.resendable_file().filter(|it| returned.contains(it))?)?;
+        Some(Call { credentials, operation: Self::Getattr { ino } })
     }
 }
 
