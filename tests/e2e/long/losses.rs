@@ -29,6 +29,8 @@ const FILES: [&str; 4] = ["/cases/a", "/audit/log", "/cases/b", "/cases/c"];
 /// The MiB around the middle of a file has nothing of another one.
 const FILE_BYTES: usize = 5 << 19;
 const MIDDLE: usize = FILE_BYTES / 2;
+/// The setting with which a file's bytes can be found in a bucket.
+const PLAIN: &str = "encrypt = false\n";
 
 #[test]
 fn rot_and_an_emptied_bucket_cost_nothing() {
@@ -112,6 +114,7 @@ fn a_damaged_backup_in_a_bucket_is_salvaged() {
         let (cluster, lost) = (&site.lab.cluster, FILES[1]);
         let _garage = Garage::start(&cluster.beside("garage-4"))?;
         let (bucket, archive) = (cluster.beside("garage-4/cold.toml"), cluster.beside("archive"));
+        fs::write(&bucket, fs::read_to_string(&bucket)? + PLAIN)?;
         run(&mut cluster.backup_command(0, &bucket)?, 0)?;
         site.rot(4, lost)?;
         let former = ClusterFile::load(&cluster.cluster_file())?.id;
@@ -143,7 +146,8 @@ fn with_site(test: impl FnOnce(&Site<'_>) -> Result<()>) {
         for id in 0..4 {
             let garage = Garage::start(&cluster.beside(&format!("garage-{id}")))?;
             let (proxy, settings) = (garage.proxy()?, cluster.beside(&format!("cold-{id}.toml")));
-            bftfs_dev::write_private(&settings, &(garage.settings(&proxy)? + "scrub_rate = 0"))?;
+            let text = garage.settings(&proxy)? + PLAIN + "scrub_rate = 0";
+            bftfs_dev::write_private(&settings, &text)?;
             let cold = format!("--cold={}", settings.display());
             cluster.set_options(id, &[&cold, "--cache=1", "--pack-size=1"])?;
             site.servers.push((garage, proxy));
@@ -183,7 +187,7 @@ impl Site<'_> {
             ensure!(said.contains("INCOMPLETE"), "{said}");
         }
         self.start()?;
-        admin(self.lab, &["readmit", "alice"]).map(drop)
+        admin(self.lab, &["readmit", "dev"]).map(drop)
     }
 
     /// Packs move with checkpoints, and both superblocks have the result two checkpoints later.
