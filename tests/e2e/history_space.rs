@@ -84,6 +84,11 @@ pub(crate) fn pass_checkpoints(lab: &Lab, checkpoints: u64) -> Result<()> {
 
 /// Changes every block of a file after each snapshot, until that is refused.
 fn fills_the_disk(name: &str, scatter: Scatter<'_>) {
+    fills_the_disk_as(name, false, scatter);
+}
+
+/// The pages of a mapping that are refused count as lost. Any other change gets its own error.
+fn fills_the_disk_as(name: &str, is_mapped: bool, scatter: Scatter<'_>) {
     with_cluster(1, |lab| {
         let _disk = SmallDisk::under(lab, 0, DISK_BYTES)?;
         let mount = lab.mount("mnt", MountMode::Relatime)?;
@@ -109,8 +114,11 @@ fn fills_the_disk(name: &str, scatter: Scatter<'_>) {
         pass_checkpoints(lab, 2)?;
         let (mut found, last) = (target.files.read(name)?, u32::try_from(names.len() - 1)?);
         // A part of a refused msync may have been written.
-        (acknowledged..BLOCKS).for_each(|block| found[offset(block, last) as usize] = 0);
-        ensure!(found == expected && behind("lost")? == 0, "acknowledged changes are lost");
+        let rest = (acknowledged..BLOCKS).map(|block| offset(block, last) as usize);
+        let refused = rest.filter(|at| std::mem::take(&mut found[*at]) == 0).count();
+        ensure!(found == expected, "acknowledged changes are lost");
+        let (lost, due) = (behind("lost")?, if is_mapped { refused } else { 0 });
+        ensure!(lost == due, "the mount counts {lost} changes as lost, not {due}");
 
         fs::remove_file(&target.path)?;
         ensure!(fs::read(mount.point().join(".snapshots/0").join(name))? == contents(BLOCKS));
@@ -180,7 +188,7 @@ mod long {
         let mapper = folder.path().join("mapper").display().to_string();
         fs::write(format!("{mapper}.c"), MAPPER)?;
         run("cc", &["-o", &mapper, &format!("{mapper}.c")])?;
-        fills_the_disk("own/file", &|target, round| {
+        fills_the_disk_as("own/file", true, &|target, round| {
             let steps = [offset(0, round), BLOCK_BYTES].map(|bytes| bytes.to_string());
             let status = Command::new(&mapper).arg(&target.path).args(steps).status()?;
             let is_full = status.code() == Some(rustix::io::Errno::NOSPC.raw_os_error());
