@@ -112,19 +112,20 @@ fn a_full_quota_fails_the_write_and_leaves_no_hole() {
     });
 }
 
-#[test]
-fn a_queued_write_times_out_and_no_later_change_overtakes_it() {
+/// `time_out` leaves a part in the queue while the replica is stopped, and returns why its last
+/// call has failed.
+fn no_later_change_overtakes(time_out: fn(&mut File) -> Result<Option<Cause>>) {
     with_cluster(1, |lab| {
         let ([cluster, certificate, key], replica) =
             (lab.cluster.client_files("admin"), lab.cluster.replica(0)?);
         let timeout = bound(Duration::from_secs(3)).min(Duration::from_secs(8));
         let files = Files::connect_with_timeout(cluster, certificate, key, timeout)?;
-        let file = create_large(&files, "f")?;
+        let mut file = create_large(&files, "f")?;
         file.write_at("a", 0)?;
         replica.signal(Signal::STOP)?;
-        let causes = [cause(file.write_at("b", 1)), cause(files.create_dir("early"))];
+        let (first, second) = (time_out(&mut file), cause(files.create_dir("early")));
         replica.signal(Signal::CONT)?;
-        assert!(matches!(causes, [Some(Cause::NoAnswer(_)), Some(Cause::NoAnswer(_))]));
+        assert!(matches!([first?, second], [Some(Cause::NoAnswer(_)), Some(Cause::NoAnswer(_))]));
 
         let made = (0..ATTEMPTS).any(|attempt| files.create_dir(format!("late{attempt}")).is_ok());
         assert!(made && files.report().behind.unsent == 0);
@@ -134,24 +135,14 @@ fn a_queued_write_times_out_and_no_later_change_overtakes_it() {
 }
 
 #[test]
-fn no_change_overtakes_streamed_parts_after_a_timeout_of_another_call() {
-    with_cluster(1, |lab| {
-        let ([cluster, certificate, key], replica) =
-            (lab.cluster.client_files("admin"), lab.cluster.replica(0)?);
-        let timeout = bound(Duration::from_secs(3)).min(Duration::from_secs(8));
-        let files = Files::connect_with_timeout(cluster, certificate, key, timeout)?;
-        let mut file = create_large(&files, "f")?;
-        file.write_at("a", 0)?;
-        replica.signal(Signal::STOP)?;
-        let queued = file.write_all(b"ab");
-        let causes = [cause(file.set_len(1)), cause(files.create_dir("early"))];
-        replica.signal(Signal::CONT)?;
-        queued?;
-        assert!(matches!(causes, [Some(Cause::NoAnswer(_)), Some(Cause::NoAnswer(_))]));
+fn a_queued_write_times_out_and_no_later_change_overtakes_it() {
+    no_later_change_overtakes(|file| Ok(cause(file.write_at("b", 1))));
+}
 
-        assert!((0..ATTEMPTS).any(|attempt| files.create_dir(format!("late{attempt}")).is_ok()));
-        // It must not have been sent while parts were queued.
-        assert_eq!(cause(connect(lab)?.metadata("early")), Some(Errno::ENOENT.into()));
-        Ok(())
+#[test]
+fn no_change_overtakes_streamed_parts_after_a_timeout_of_another_call() {
+    no_later_change_overtakes(|file| {
+        file.write_all(b"ab")?;
+        Ok(cause(file.set_len(1)))
     });
 }
