@@ -301,10 +301,7 @@ fn drop_when_due(connection: &Connection, kernel: &Kernel) {
                 let length = (bytes.end - bytes.start).cast_signed();
                 kernel.drop_now(node, (bytes.start.cast_signed(), length));
             }
-            Task::Resume(waiting) => {
-                connection.release_promises();
-                waiting.into_iter().for_each(|action| action());
-            }
+            Task::Resume(_guards) => connection.release_promises(),
         }
     }
     connection.release_promises();

@@ -105,7 +105,7 @@ impl Caching for FileSystem {
                 // The rights of a directory include its place, on which `..` depends.
                 let is_lookup = matches!(call.operation, Operation::Lookup { .. });
                 if !is_lookup || found.kind != FileType::Directory {
-                    lookup = seen.way_to((parent, name), found.ino);
+                    lookup.objects.retain(|object| *object != rights(found.ino));
                 }
                 lasting.extend(paths::known_way(&lookup, found));
             }

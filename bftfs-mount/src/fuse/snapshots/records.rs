@@ -11,7 +11,6 @@ use fuser::INodeNo;
 use parking_lot::{Condvar, Mutex};
 
 use super::ranges::Ranges;
-use crate::session::timer::Action;
 
 /// The time between two looks at the leases, while anything is on record.
 const TICK: Duration = Duration::from_millis(200);
@@ -68,8 +67,8 @@ pub(super) enum Task {
     Expire(INodeNo),
     /// Drops pages.
     Drop(INodeNo, Range<u64>),
-    /// Nothing is due any more.
-    Resume(Vec<Action>),
+    /// Nothing is due any more, so these guards are dropped.
+    Resume(Vec<Box<dyn Send>>),
 }
 
 /// A lot stays here until the kernel has dropped all of it.
@@ -77,7 +76,8 @@ pub(super) enum Task {
 pub(super) struct Table {
     lots: BTreeMap<u64, Lot>,
     last_lot: u64,
-    waiting: Vec<Action>,
+    /// The guards of [`SnapshotRecords::drop_all`].
+    waiting: Vec<Box<dyn Send>>,
     /// The thread has a reason to stop waiting.
     has_news: bool,
     is_dropping: bool,
@@ -254,7 +254,7 @@ impl SnapshotRecords {
     pub(crate) fn drop_all(&self, busy: impl Send + 'static) {
         self.with(|table| {
             if !table.has_ended && table.make_due(|_| true) {
-                table.waiting.push(Box::new(move || drop(busy)));
+                table.waiting.push(Box::new(busy));
             }
         });
     }
