@@ -19,7 +19,7 @@ use rustix::fs::{AtFlags, Mode, OFlags, open, sendfile, statat};
 use rustix::io::Errno;
 use rustix::process::Signal;
 
-use crate::admin::admin;
+use crate::admin::{Guest, admin};
 use crate::lab::{Lab, with_cluster};
 use crate::receipts::prelude;
 use crate::timing::bound;
@@ -230,6 +230,31 @@ fn an_erasure_reaches_the_pages_of_mounts_without_a_cache() {
         }
         admin(lab, &["erase", "cases/17/scan"])?;
         until("sendfile gives EIO", || Ok(files.iter().all(|file| send(file) == Err(Errno::IO))))
+    });
+}
+
+/// To a read-only client, a removed file and an erased one are both stale.
+#[test]
+fn sendfile_loses_the_pages_of_an_erased_live_file_and_keeps_those_of_a_removed_one() {
+    with_cluster(1, |lab| {
+        let [(live, _), _] = scene(lab)?;
+        fs::write(live.point().join("program"), [7])?;
+        let carol = Guest::admit(lab, &["--subtree", "/", "--read-only"])?;
+        let hers = carol.mount(lab, MountMode::Relatime)?;
+        let sink = File::options().write(true).open("/dev/null")?;
+        let send = |file: &File| sendfile(&sink, file, Some(&mut 0), 1);
+        let open = |mount: &MountGuard, path| File::open(mount.point().join(path));
+        let program = open(&hers, "program")?;
+        let erased = [open(&live, "cases/17/scan")?, open(&hers, "cases/17/scan")?];
+        ensure!(erased.iter().chain([&program]).all(|file| send(file) == Ok(1)));
+        // Some ticks, in which the mount learns which of them are retained.
+        thread::sleep(Duration::from_secs(3));
+        fs::remove_file(live.point().join("program"))?;
+        until("the program is freed", || Ok(program.read_at(&mut [0], 0).is_err()))?;
+        admin(lab, &["erase", "cases/17/scan"])?;
+        until("sendfile fails", || Ok(erased.iter().all(|file| send(file).is_err())))?;
+        ensure!(send(&program) == Ok(1), "the pages of the removed file have gone too");
+        Ok(())
     });
 }
 

@@ -70,7 +70,9 @@ impl Refresher {
         if self.is_stopped.load(Ordering::Relaxed) {
             return;
         }
-        let mut files = self.doubtful(self.volume.mapped().refreshes());
+        let (mut files, others): (Vec<_>, _) =
+            self.volume.mapped().refreshes().into_iter().partition(|it| self.must_classify(it));
+        files.extend(self.doubtful(others));
         // With `-o actimeo`, a size may be old.
         let keeps_sizes = self.volume.attribute_cache().is_on();
         files.retain(|file| {
@@ -121,6 +123,17 @@ impl Refresher {
             });
         });
         files
+    }
+
+    /// Whether a tick has to ask if a file is retained. The holder of a delegation need not: limbo
+    /// keeps the files of a client that may write, unless they are erased.
+    fn must_classify(&self, file: &Refresh) -> bool {
+        let is_unclassified = file.lock().is_unclassified();
+        is_unclassified
+            && self
+                .volume
+                .connection()
+                .files(|it| !it.owns(file.ino) && !it.is_in_snapshot(file.ino))
     }
 
     /// Whether the kernel has asked for the attributes of a file since the last tick. It learns of

@@ -65,6 +65,8 @@ pub(crate) struct State {
     pub(crate) has_pages: bool,
     /// Some of those are not remembered.
     pub(crate) has_unknown_pages: bool,
+    /// Whether it lies in a retained directory, once that has been asked.
+    pub(crate) may_be_erased: Option<bool>,
     /// A size that the kernel may lack, and that no notification can tell it.
     pub(crate) untold_size: Option<u64>,
     /// An error of a write-back that the kernel has given to the mount instead of the next close.
@@ -102,6 +104,11 @@ impl State {
         self.has_pages || self.is_dropping
     }
 
+    /// Whether it is still unknown what becomes of its pages when the file is gone.
+    pub(crate) const fn is_unclassified(&self) -> bool {
+        self.has_pages && self.may_be_erased.is_none()
+    }
+
     /// Whether these attributes may show a change that the kernel's pages lack.
     pub(crate) fn has_pages_before(&self, now: Option<&Attributes>) -> bool {
         let is_same = |(a, b): (Attributes, &Attributes)| (a.ctime, a.size) == (b.ctime, b.size);
@@ -129,6 +136,7 @@ impl Refresh {
             watch: watch.map(Arc::new),
             has_pages: false,
             has_unknown_pages: false,
+            may_be_erased: None,
             untold_size: None,
             taken_error: None,
             claims: Vec::new(),

@@ -63,7 +63,9 @@ pub const REMOVED_FILES_MAX: usize = 256;
 pub fn removed_files(tree: &Tree) -> (Vec<Ino>, bool) {
     let kept = tree.prefix(&[table::ORPHAN]).filter_map(|(key, _)| layout::split_two(key));
     let limbo = tree.prefix(&[table::LIMBO]).map(|(_, it)| layout::decode::<limbo::Limbo>(it).ino);
-    let files = kept.map(|(_, ino)| Ino(ino)).chain(limbo).take(REMOVED_FILES_MAX);
+    let mut listed = BTreeSet::new();
+    let all = kept.map(|(_, ino)| Ino(ino)).chain(limbo);
+    let files = all.filter(|ino| listed.insert(*ino)).take(REMOVED_FILES_MAX);
     (files.collect(), erasure::is_erasing(tree))
 }
 

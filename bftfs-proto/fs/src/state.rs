@@ -182,6 +182,7 @@ impl Reader<'_> {
         }
         self.check_reach(ino)?;
         let inode: Option<Inode> = layout::load(self.tree, &layout::inode_key(ino));
+        let inode = inode.filter(|inode| !self.is_erased_while_open(ino, inode));
         self.tree.note_version(inode.as_ref().map_or(u64::MAX, Inode::version));
         inode.ok_or(Errno::ESTALE)
     }

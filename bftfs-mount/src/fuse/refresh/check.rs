@@ -46,9 +46,20 @@ impl Refresher {
         file.lock().checked = Instant::now();
         let cuts = size.map_or(0, |size| size.cuts);
         let check = Check { refresher: Arc::clone(self), file, waiters, cuts };
-        if size.is_some() && !self.kernel.last_pages.is_ending() {
-            check.ask(Operation::Getattr { ino }, |check, found| check.compare(found.as_ref()));
+        if size.is_none() || self.kernel.last_pages.is_ending() {
+            return;
         }
+        let compare = move |check: Check| {
+            check.ask(Operation::Getattr { ino }, |check, found| check.compare(found.as_ref()));
+        };
+        if !check.waiters.is_empty() || !self.must_classify(&check.file) {
+            return compare(check);
+        }
+        check.ask(Operation::RetainedTop { ino }, move |check, top| {
+            let top = top.map(|top| top != Ok(Response::RetainedTop(None)));
+            check.file.lock().may_be_erased = top;
+            compare(check);
+        });
     }
 }
 
@@ -89,8 +100,15 @@ impl Check {
     fn compare(self, outcome: Option<&Outcome>) {
         let now = match outcome {
             Some(Ok(Response::Attributes(now))) => *now,
-            // The file is gone, and its pages are all that is left of it.
-            Some(Err(Errno::ESTALE)) => return,
+            Some(Err(Errno::ESTALE)) => {
+                // The pages are all that is left of a program that was replaced while it runs on a
+                // read-only client. Those of an erased file must go.
+                let may_be_erased = self.file.lock().may_be_erased;
+                if may_be_erased != Some(false) {
+                    self.tell(Found::default());
+                }
+                return;
+            }
             // An outage must not take the pages of running programs.
             _ if self.waiters.is_empty() => return,
             _ => return self.tell(Found::default()),

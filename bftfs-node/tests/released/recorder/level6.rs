@@ -185,12 +185,13 @@ pub(super) fn erasure(s: &mut Script) {
     let (admin, who) = (s.open(1), s.open(2));
     let top = with_options(s, admin, "cases", false, 3600);
     let case = s.file(who, mkdir(top, "17"));
-    let [removed, large, linked, held] =
-        ["removed", "large", "linked", "held"].map(|name| s.file(who, create(case, name, 0o666)));
-    s.succeed(who, [removed, linked, held].map(|ino| write(ino, 0, 9)));
+    let [removed, kept, large, linked, held] = ["removed", "kept", "large", "linked", "held"]
+        .map(|name| s.file(who, create(case, name, 0o666)));
+    s.succeed(who, [removed, kept, linked, held].map(|ino| write(ino, 0, 9)));
     s.succeed(who, [resize(large, 600 << 15), scatter(large, 600, 1 << 15)]);
     let number = snapshot(s, admin, "before");
     s.succeed(who, [unlink(case, "removed", false), link(linked, top, "twin")]);
+    s.succeed(who, [unlink(case, "kept", true), read(kept, 0, 9)]);
     s.succeed(admin, [hold("cases/17/held")]);
     let asked = ctime(s, who, linked);
     let later = s.file(who, create(case, "later", 0o666));
@@ -214,6 +215,7 @@ pub(super) fn erasure(s: &mut Script) {
     s.refuse(admin, EPERM, erase("cases/17/held"));
     s.succeed(admin, erase("cases/17").into_iter().chain(questions.clone()));
     s.refuse(who, EIO, at(number, [removed, large].map(|ino| read(ino, 0, 9))));
+    s.refuse(who, ESTALE, [read(kept, 0, 9)]);
     s.succeed(who, [read(later, 0, 9)]);
     s.succeed(who, at(number, [read(linked, 0, 9), read(held, 0, 9), attribute(large)]));
     for replica in s.open_replicas() {

@@ -81,6 +81,7 @@ impl Reference {
             }
             if !is_named(self, ino) {
                 self.history.erased.insert(ino);
+                self.locks.release(|file, _| file == ino);
             }
         }
     }

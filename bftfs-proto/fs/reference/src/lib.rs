@@ -215,7 +215,8 @@ impl Reference {
     }
 
     fn file(&self, ino: Ino) -> Result<&File, Errno> {
-        self.files.get(&ino.0).ok_or(Errno::ESTALE)
+        let is_erased = || self.history.erased.contains(&ino.0) && self.stat(ino.0).nlink == 0;
+        self.files.get(&ino.0).filter(|_| !is_erased()).ok_or(Errno::ESTALE)
     }
 
     fn at(&mut self, ino: u64) -> &mut File {

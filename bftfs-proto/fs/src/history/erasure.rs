@@ -3,7 +3,8 @@
 //!
 //! 1. A *walk* meets each name that a directory has or had, and removes those that it has. A file
 //!    is freed with its last one, even if it is open.
-//! 2. A file that it meets, and that has no name left, gets a [`Tombstone`]. Reads fail from then.
+//! 2. A file that it meets, and that has no name left, gets a [`Tombstone`]. Reads fail from then,
+//!    also if a client has removed it and mounts still keep it.
 //! 3. The past contents of that file are *dropped*. If a client had removed it before, that is
 //!    repeated when the last mount has let it go.
 //!
@@ -93,6 +94,12 @@ impl Reader<'_> {
         let Tombstone { erased, .. } = self.at.and_then(|_| tombstone(self.tree, ino))?;
         self.tree.note_version(erased.to_wall().0);
         Some(erased)
+    }
+
+    /// Whether a file is erased that a client had removed before, and that mounts still keep. It
+    /// counts as freed. A holder has no such file.
+    pub(crate) fn is_erased_while_open(&self, ino: Ino, inode: &Inode) -> bool {
+        inode.nlink == 0 && self.reach.is_shared() && tombstone(self.tree, ino).is_some()
     }
 
     /// EIO if the contents of a file are erased. Its missing blocks would read as zeros.
@@ -304,6 +311,11 @@ impl Writer<'_> {
                 &Tombstone { erased, met: (approved, until) },
             );
             self.tree.insert(&keys::drop(ino), Vec::new());
+            if self.tree.contains(&layout::inode_key(ino)) {
+                self.tree.note_changed(objects::rights(ino).0);
+                self.tree.note_changed(objects::file(ino).0);
+                self.drop_locks(ino);
+            }
         }
         is_due
     }

@@ -125,6 +125,24 @@ fn an_erased_file_does_not_wait_for_other_mounts() {
 }
 
 #[test]
+fn a_removed_file_that_mounts_still_keep_is_stale_at_once() {
+    let mut host = host();
+    let top = host.retain_with(false, HOUR);
+    let ino = host.file(top, "f");
+    let own = std::mem::replace(&mut host.session, SessionId(2));
+    host.order(Operation::Subscribe { seen: 0 }).unwrap();
+    host.session = own;
+    host.take();
+    host.must(unlink_kept(top, "f"));
+    assert_eq!(host.order(read(ino, 0, 7)), data(b"private"));
+    assert_eq!(removed_files(&host.tree).0, [ino], "it is kept, and in limbo");
+    host.erase("a/f");
+    for operation in [read(ino, 0, 7), open(ino, 4), write(ino, 7, "more")] {
+        assert_eq!(host.order(operation), Err(Errno::ESTALE));
+    }
+}
+
+#[test]
 fn a_file_or_directory_with_a_name_elsewhere_is_kept() {
     let mut host = host();
     let top = host.retain_with(false, HOUR);
