@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use crate::listing::{Ask, Seen};
 use crate::{NODE, Recorded, succeed};
 
-const FROM_0_4_0: [&str; 2] = ["0.4.0", "0.5.0"];
+const FROM_0_4_0: [&str; 3] = ["0.4.0", "0.5.0", "0.6.0"];
 const CHECKER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../scripts/bftfs-check-receipt");
 
 /// What an administrator sees of these.

@@ -131,8 +131,11 @@ fn the_encrypted_cold_pack_of_0_5_0_is_intact_and_the_only_copy() {
 }
 
 #[test]
-fn the_replica_of_0_5_0_goes_on_encrypting_packs_and_backups_without_its_settings() {
-    let cluster = Recorded::encrypted("0.5.0");
+fn a_replica_goes_on_encrypting_packs_and_backups_without_its_settings() {
+    ["0.5.0", "0.6.0"].map(Recorded::encrypted).iter().for_each(goes_on_encrypting);
+}
+
+fn goes_on_encrypting(cluster: &Recorded) {
     cluster.move_to_free_ports();
     let mut run = cluster.node("run", 0, "data/0");
     let _alone = Running(run.args(["--cold", "cold"]).spawn().unwrap());

@@ -1,7 +1,7 @@
 //! Clusters that the programs of each release really ran.
 //!
 //! Each `RELEASE.tar.xz` holds a cluster of four replicas that the programs of a release really
-//! ran. It is never edited. They cover levels 1 to 5.
+//! ran. It is never edited. They cover levels 1 to 6.
 //!
 //! The private keys in these files are test keys. They are public, and protect nothing.
 //!
@@ -27,6 +27,9 @@
 //! - `ca/client-carol/`: from 0.5.0 on: the certificate, key and `client.entry` of a client that
 //!   the cluster file does not list
 //! - `encrypted/`: from 0.5.0 on: another cluster, of one replica that encrypts
+//! - `erased/`: from 0.6.0 on: another cluster of one replica, with `ca/`, `data/0` and `backup/`.
+//!   It has an erased file, a sealed one, and a new one that a killed mount holds. Those named
+//!   `stored-…` are so in the backup, and those named `recent-…` only in the journal
 //!
 //! `/stored` is in a checkpoint, and nearly all of `/recent` only in the journals. Each has hard
 //! and symbolic links, a sparse file, special files, a long name, extended attributes and ACLs. One
@@ -64,6 +67,7 @@ mod format5;
 mod history;
 mod level4;
 mod level5;
+mod level6;
 mod listing;
 
 use std::collections::BTreeMap;
@@ -93,8 +97,10 @@ use crate::listing::{Seen, crc32, readmitted_rules};
 
 const NODE: &str = env!("CARGO_BIN_EXE_bftfs-node");
 const PATIENCE: Duration = Duration::from_secs(60);
+/// The releases with backups and joint clusters.
+const FROM_0_2_0: [&str; 5] = ["0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"];
 /// The releases with snapshots and disk format 5.
-const FROM_0_3_0: [&str; 3] = ["0.3.0", "0.4.0", "0.5.0"];
+const FROM_0_3_0: [&str; 4] = ["0.3.0", "0.4.0", "0.5.0", "0.6.0"];
 /// The replicas that were stopped and killed, with the archives that the release made of them.
 const EXPORTED: [(u32, &str); 2] = [(0, "stopped.archive"), (2, "killed.archive")];
 
@@ -252,8 +258,11 @@ fn call(operation: Operation) -> bytes::Bytes {
     Call { credentials: Credentials::default(), operation }.encode()
 }
 
-/// All files below a directory, with their contents.
+/// All files below a directory, with their contents or targets.
 fn files(path: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    if let Ok(target) = fs::read_link(path) {
+        return [(path.to_owned(), target.into_os_string().into_encoded_bytes())].into();
+    }
     if !path.is_dir() {
         return [(path.to_owned(), fs::read(path).unwrap())].into();
     }
@@ -283,7 +292,7 @@ impl Drop for Running {
 
 #[test]
 fn the_directories_of_every_release_are_exported_whole_and_stay_unchanged() {
-    for release in ["0905bbe", "da18de4", "0.2.0", "0.3.0", "0.4.0", "0.5.0"] {
+    for release in ["0905bbe", "da18de4", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"] {
         let cluster = Recorded::unpack(release);
         for (id, _) in EXPORTED {
             let data = cluster.path(&format!("data/{id}"));
@@ -312,7 +321,7 @@ fn the_archives_of_0905bbe_bring_its_last_checkpoint() {
 
 #[test]
 fn the_archives_of_later_releases_bring_everything() {
-    for cluster in ["da18de4", "0.2.0", "0.3.0", "0.4.0", "0.5.0"].map(Recorded::unpack) {
+    for cluster in ["da18de4", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"].map(Recorded::unpack) {
         cluster.found_again();
         for (_, archive) in EXPORTED {
             cluster.assert_whole(&cluster.restore(archive));
@@ -322,7 +331,7 @@ fn the_archives_of_later_releases_bring_everything() {
 
 #[test]
 fn backups_are_verified_and_restored() {
-    for cluster in ["0.2.0", "0.3.0", "0.4.0", "0.5.0"].map(Recorded::unpack) {
+    for cluster in FROM_0_2_0.map(Recorded::unpack) {
         cluster.restore_backup("backup", &cluster.paths(0, "new"), &cluster.found_again());
         let seen = cluster.open("new");
         let has_none = !seen.is_locked && seen.unnamed == seen.reserved();
@@ -336,7 +345,7 @@ fn backups_are_verified_and_restored() {
 
 #[test]
 fn files_are_extracted_from_backups() {
-    ["0.2.0", "0.3.0", "0.4.0", "0.5.0"].map(Recorded::unpack).iter().for_each(extract_files);
+    FROM_0_2_0.map(Recorded::unpack).iter().for_each(extract_files);
 }
 
 fn extract_files(cluster: &Recorded) {
@@ -360,7 +369,7 @@ fn extract_files(cluster: &Recorded) {
 
 #[test]
 fn joint_clusters_keep_their_fingerprints_and_are_restored_with_their_administration() {
-    ["0.2.0", "0.3.0", "0.4.0", "0.5.0"].map(Recorded::unpack).iter().for_each(restore_joint);
+    FROM_0_2_0.map(Recorded::unpack).iter().for_each(restore_joint);
 }
 
 fn restore_joint(cluster: &Recorded) {
@@ -416,6 +425,11 @@ fn the_cluster_of_0_4_0_goes_on_in_place() {
 #[test]
 fn the_cluster_of_0_5_0_goes_on_in_place() {
     goes_on_in_place("0.5.0");
+}
+
+#[test]
+fn the_cluster_of_0_6_0_goes_on_in_place() {
+    goes_on_in_place("0.6.0");
 }
 
 fn goes_on_in_place(release: &str) {

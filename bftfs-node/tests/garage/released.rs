@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::*;
 
 /// The releases that make backups in a bucket.
-const RELEASES: &[&str] = &["0.4.0", "0.5.0"];
+const RELEASES: &[&str] = &["0.4.0", "0.5.0", "0.6.0"];
 /// The options of the replica that is restored.
 const REPLICA: &str = "--cluster new-ca/cluster.toml --data new";
 

@@ -35,7 +35,7 @@ use std::path::{Path, PathBuf};
 use bftfs_fs::LEVEL;
 
 /// The releases, the oldest first.
-const RELEASES: &[&str] = &["da18de4", "0.2.0", "0.3.0", "0.4.0", "0.5.0"];
+const RELEASES: &[&str] = &["da18de4", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"];
 
 fn folder(release: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released").join(release)
