@@ -238,6 +238,7 @@ fn an_erasure_reaches_the_pages_of_mounts_without_a_cache() {
 fn sendfile_loses_the_pages_of_an_erased_live_file_and_keeps_those_of_a_removed_one() {
     with_cluster(1, |lab| {
         let [(live, _), _] = scene(lab)?;
+        let other = mount(lab, "other", &[])?;
         fs::write(live.point().join("program"), [7])?;
         let carol = Guest::admit(lab, &["--subtree", "/", "--read-only"])?;
         let hers = carol.mount(lab, MountMode::Relatime)?;
@@ -247,13 +248,21 @@ fn sendfile_loses_the_pages_of_an_erased_live_file_and_keeps_those_of_a_removed_
         let program = open(&hers, "program")?;
         let erased = [open(&live, "cases/17/scan")?, open(&hers, "cases/17/scan")?];
         ensure!(erased.iter().chain([&program]).all(|file| send(file) == Ok(1)));
-        // Some ticks, in which the mount learns which of them are retained.
-        thread::sleep(Duration::from_secs(3));
+        let is_gone = |file: &File| send(file).is_err();
+        // Some ticks, in which the mounts learn which files are retained, or that one is in limbo.
+        let tick = || thread::sleep(Duration::from_secs(2));
+        tick();
         fs::remove_file(live.point().join("program"))?;
+        tick();
+        let late = open(&hers, "cases/17/mapped")?;
+        ensure!(send(&late) == Ok(1));
+        admin(lab, &["erase", "cases/17", "--recursive"])?;
+        until("sendfile fails", || Ok(erased.iter().chain([&late]).all(is_gone)))?;
+        drop(erased);
+        [live, other].into_iter().try_for_each(MountGuard::unmount)?;
         until("the program is freed", || Ok(program.read_at(&mut [0], 0).is_err()))?;
-        admin(lab, &["erase", "cases/17/scan"])?;
-        until("sendfile fails", || Ok(erased.iter().all(|file| send(file).is_err())))?;
-        ensure!(send(&program) == Ok(1), "the pages of the removed file have gone too");
+        tick();
+        ensure!(!is_gone(&program), "the pages of the removed file have gone too");
         Ok(())
     });
 }

@@ -109,6 +109,14 @@ impl State {
         self.has_pages && self.may_be_erased.is_none()
     }
 
+    /// Whether it has pages, and these attributes show a removal and no write since they came.
+    pub(crate) fn has_only_lost_its_name(&self, now: &Attributes) -> bool {
+        let is_removed = |seen: Attributes| {
+            seen.nlink > 0 && now.nlink == 0 && (seen.mtime, seen.size) == (now.mtime, now.size)
+        };
+        self.has_pages && self.seen.is_some_and(is_removed)
+    }
+
     /// Whether these attributes may show a change that the kernel's pages lack.
     pub(crate) fn has_pages_before(&self, now: Option<&Attributes>) -> bool {
         let is_same = |(a, b): (Attributes, &Attributes)| (a.ctime, a.size) == (b.ctime, b.size);

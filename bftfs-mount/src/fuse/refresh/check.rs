@@ -49,16 +49,18 @@ impl Refresher {
         if size.is_none() || self.kernel.last_pages.is_ending() {
             return;
         }
-        let compare = move |check: Check| {
-            check.ask(Operation::Getattr { ino }, |check, found| check.compare(found.as_ref()));
-        };
+        let getattr = Operation::Getattr { ino };
         if !check.waiters.is_empty() || !self.must_classify(&check.file) {
-            return compare(check);
+            return check.ask(getattr, |check, found| check.compare(found.as_ref()));
         }
         check.ask(Operation::RetainedTop { ino }, move |check, top| {
-            let top = top.map(|top| top != Ok(Response::RetainedTop(None)));
-            check.file.lock().may_be_erased = top;
-            compare(check);
+            check.ask(getattr, move |check, found| {
+                // A file that has gone lies in no directory.
+                let top = top.filter(|_| matches!(found, Some(Ok(_))));
+                let may_be_erased = top.map(|top| top != Ok(Response::RetainedTop(None)));
+                check.file.lock().may_be_erased = may_be_erased;
+                check.compare(found.as_ref());
+            });
         });
     }
 }
@@ -98,17 +100,18 @@ impl Check {
     }
 
     fn compare(self, outcome: Option<&Outcome>) {
+        let may_be_erased = self.file.lock().may_be_erased != Some(false);
         let now = match outcome {
-            Some(Ok(Response::Attributes(now))) => *now,
-            Some(Err(Errno::ESTALE)) => {
-                // The pages are all that is left of a program that was replaced while it runs on a
-                // read-only client. Those of an erased file must go.
-                let may_be_erased = self.file.lock().may_be_erased;
-                if may_be_erased != Some(false) {
-                    self.tell(Found::default());
-                }
+            // A read-only client keeps no removed file, so its pages are all that is left of a
+            // program that was replaced while it runs.
+            Some(Ok(Response::Attributes(now)))
+                if self.waiters.is_empty() && self.file.lock().has_only_lost_its_name(now) =>
+            {
                 return;
             }
+            Some(Err(Errno::ESTALE)) if !may_be_erased => return,
+            Some(Err(Errno::ESTALE)) => return self.tell(Found::default()),
+            Some(Ok(Response::Attributes(now))) => *now,
             // An outage must not take the pages of running programs.
             _ if self.waiters.is_empty() => return,
             _ => return self.tell(Found::default()),
