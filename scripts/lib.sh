@@ -126,11 +126,13 @@ build_first_programs() {
 # of a release. It is a reduced one if the programs in `bin` are.
 # shellcheck disable=SC2120
 build_byzantine() {
-    local build=release
+    # The testbed uses a crate that needs object code beside the bitcode of LTO. Without it, cargo
+    # would compile the dependencies that they share again.
+    local build=(release --bin bftfs-testbed)
     need_rust
-    [[ ${bin:-} != "$target/quickstart" ]] || build=reduced
+    [[ ${bin:-} != "$target/quickstart" ]] || build=(reduced)
     provided bftfs-node-byzantine ||
-        "$build" --features bftfs-node/byzantine --bin bftfs-node-byzantine "$@"
+        "${build[@]}" --features bftfs-node/byzantine --bin bftfs-node-byzantine "$@"
 }
 
 # wants_help ARGUMENT...: whether these ask for help. What follows -- is for another program.
