@@ -128,11 +128,11 @@ build_first_programs() {
 build_byzantine() {
     # The testbed uses a crate that needs object code beside the bitcode of LTO. Without it, cargo
     # would compile the dependencies that they share again.
-    local build=(release --bin bftfs-testbed)
+    local builder=(release --bin bftfs-testbed)
     need_rust
-    [[ ${bin:-} != "$target/quickstart" ]] || build=(reduced)
+    [[ ${bin:-} != "$target/quickstart" ]] || builder=(reduced)
     provided bftfs-node-byzantine ||
-        "${build[@]}" --features bftfs-node/byzantine --bin bftfs-node-byzantine "$@"
+        "${builder[@]}" --features bftfs-node/byzantine --bin bftfs-node-byzantine "$@"
 }
 
 # wants_help ARGUMENT...: whether these ask for help. What follows -- is for another program.
