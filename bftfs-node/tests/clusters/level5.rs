@@ -12,6 +12,7 @@ use bftfs_fs::{Errno, Operation, ROOT, Response, decode_outcome};
 use bftfs_ops::OperatorCommand;
 use bftfs_proto::client::How;
 
+use crate::listing::find;
 use crate::{
     NODE, PATIENCE, Recorded, Running, call, extract_files, files, reader, refusal, succeed,
 };
@@ -101,12 +102,9 @@ fn the_encrypted_backup_of_0_5_0_is_read_and_restored_only_with_its_key() {
     let paths = cluster.paths(0, "new");
     cluster.restore_backup("backup.toml", &paths, &cluster.found_again());
     let read = reader(&paths);
-    let find = |parent, name: &'static str| {
-        let found = read(Operation::Lookup { parent, name: name.into() });
-        let Response::Attributes(found) = found else { panic!("{found:?}") };
-        found
-    };
-    assert_eq!(find(find(ROOT, "files").ino, "small").size, 600);
+    let found = read(Operation::Getattr { ino: find(&read, "files/small") });
+    let Response::Attributes(found) = found else { panic!("{found:?}") };
+    assert_eq!(found.size, 600);
 }
 
 #[test]

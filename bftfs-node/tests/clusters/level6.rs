@@ -3,23 +3,14 @@
 use bftfs_certs::{Subject, cluster_path, leaf_paths};
 use bftfs_client::{ClientHandle, Files};
 use bftfs_fs::history::{ERASED_AT, RETENTION_XATTR};
-use bftfs_fs::{Ino, Operation, ROOT, Response, Touch, decode_outcome};
+use bftfs_fs::{Operation, ROOT, Response, Touch, decode_outcome};
 use bftfs_proto::client::How;
 
-use crate::listing::Ask;
+use crate::listing::{Ask, find};
 use crate::{PATIENCE, Recorded, Running, call, reader};
 
 fn erased(release: &str) -> Recorded {
     Recorded::unpack_with(release, &["--strip-components=1", "erased"])
-}
-
-fn find(ask: Ask<'_>, path: &str) -> Ino {
-    path.split('/').fold(ROOT, |parent, name| {
-        match ask(Operation::Lookup { parent, name: name.to_owned().into() }) {
-            Response::Attributes(found) => found.ino,
-            other => panic!("{other:?}"),
-        }
-    })
 }
 
 fn text(ask: Ask<'_>, read: Operation) -> String {

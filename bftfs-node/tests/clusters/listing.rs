@@ -126,6 +126,16 @@ pub(crate) fn readmitted_rules(ask: Ask<'_>) -> Vec<String> {
     clients.into_iter().map(readmitted).collect()
 }
 
+/// The file at a path without a leading slash.
+pub(crate) fn find(ask: Ask<'_>, path: &str) -> Ino {
+    path.split('/').fold(ROOT, |parent, name| {
+        match ask(Operation::Lookup { parent, name: name.to_owned().into() }) {
+            Response::Attributes(found) => found.ino,
+            other => panic!("{other:?}"),
+        }
+    })
+}
+
 pub(crate) fn list_snapshot(ask: Ask<'_>, name: &str) -> Vec<String> {
     let found = ask(Operation::Snapshots { ino: ROOT, name: Some(name.to_owned().into()) });
     let Response::Snapshots(found) = found else { panic!("{name}") };
