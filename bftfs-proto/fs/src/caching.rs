@@ -99,16 +99,17 @@ impl Caching for FileSystem {
         let way = attributes.as_ref().map(|known| KnownResult::SameAs(known.key.clone()));
         let mut lasting = paths::known_rights(&seen, &call.operation, &outcome);
         lasting.extend(absent::known_search(&seen, &call.operation, &outcome));
-        let own = if let (Some((parent, name)), Some(way)) = (found(&call.operation), &way) {
-            let mut lookup = seen.name(parent, name, way.clone());
-            if let Ok(Response::Attributes(found)) = &outcome {
-                // The rights of a directory include its place, on which `..` depends.
-                let is_lookup = matches!(call.operation, Operation::Lookup { .. });
-                if !is_lookup || found.kind != FileType::Directory {
-                    lookup.objects.retain(|object| *object != rights(found.ino));
-                }
-                lasting.extend(paths::known_way(&lookup, found));
-            }
+        let own = if let (Some(place), Some(way), Ok(Response::Attributes(file))) =
+            (found(&call.operation), &way, &outcome)
+        {
+            // The rights of a directory include its place, on which `..` depends.
+            let is_lookup = matches!(call.operation, Operation::Lookup { .. });
+            let lookup = if is_lookup && file.kind == FileType::Directory {
+                seen.name(place.0, place.1, way.clone())
+            } else {
+                seen.way_to(place, file.ino)
+            };
+            lasting.extend(paths::known_way(&lookup, file));
             Some(lookup)
         } else if let (Some((parent, name)), Ok(_)) = (removed(&call.operation), &outcome) {
             let absent = encode_outcome(&Err(Errno::ENOENT));

@@ -224,10 +224,15 @@ impl Writer<'_> {
         kept
     }
 
-    /// Frees an inode without names, with all its records.
-    pub(crate) fn free(&mut self, ino: Ino, inode: &Inode) {
+    /// Recalls what caches know of a file that is stale from now on.
+    pub(crate) fn note_gone(&mut self, ino: Ino) {
         self.tree.note_changed(objects::rights(ino).0);
         self.tree.note_changed(objects::file(ino).0);
+    }
+
+    /// Frees an inode without names, with all its records.
+    pub(crate) fn free(&mut self, ino: Ino, inode: &Inode) {
+        self.note_gone(ino);
         self.unset_inode(ino, |fs| fs.free_records(ino, inode));
         self.drop_if_erased(ino);
     }

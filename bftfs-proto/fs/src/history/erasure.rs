@@ -312,8 +312,7 @@ impl Writer<'_> {
             );
             self.tree.insert(&keys::drop(ino), Vec::new());
             if self.tree.contains(&layout::inode_key(ino)) {
-                self.tree.note_changed(objects::rights(ino).0);
-                self.tree.note_changed(objects::file(ino).0);
+                self.note_gone(ino);
                 self.drop_locks(ino);
             }
         }
