@@ -104,6 +104,16 @@ impl Client {
         }
     }
 
+    /// A revocation closes the session and leaves no record of it. So an idle client uses the
+    /// session at once, or its user's next change would be the one that finds out, and fail.
+    pub(super) fn on_accepted(&mut self, by: ReplicaId) {
+        let was_refused = self.is_refused();
+        self.refusing.remove(&by);
+        if was_refused && self.renewal_due().is_some() {
+            self.use_session();
+        }
+    }
+
     /// Fewer than a quorum may be Byzantine replicas, and those that have not yet executed the
     /// client's admission.
     pub(super) fn is_refused(&self) -> bool {

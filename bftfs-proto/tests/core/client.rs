@@ -631,6 +631,18 @@ fn an_idle_user_is_told_that_the_session_was_lost() {
 }
 
 #[test]
+fn a_client_that_is_admitted_again_tries_its_session_before_its_user_does() {
+    for (refusing, tries) in [(2, 0), (3, 1), (4, 1)] {
+        let mut mount = Mount::new();
+        let replicas = (0..refusing).map(ReplicaId);
+        replicas.clone().for_each(|by| drop(mount.input(ClientInput::Refused(by))));
+        let sent = Vec::from_iter(replicas.flat_map(|by| mount.input(ClientInput::Connected(by))));
+        let has_sent = |number| usize::from(sent.contains(&operation(number, b"")));
+        assert_eq!(has_sent(1) + has_sent(2), tries, "{refusing} refused: {sent:?}");
+    }
+}
+
+#[test]
 fn leaving_closes_the_session_and_ends_all_requests() {
     let close = |number| Sent::Request(Body::Close(SessionId(1), SlotIndex(0), number));
     // If the first replies are lost, a repeated request gets the answer that there is no such
