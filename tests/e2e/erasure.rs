@@ -210,7 +210,8 @@ fn receipts_diff_and_extract_say_erased_and_the_daily_job_goes_on() {
         admin receipt s cases/17 --out early --sign key --signer east
         admin erase cases/17/passport; cp -r m/cases/17 copy
         fails '1 missing; only 1 of 2' bftfs-check-receipt --present signers 1 $id early copy
-        fails './passport: it was erased at 20' admin receipt s cases/17 --out late
+        fails 'only a later snapshot can give this receipt: ./passport: it was erased at 20' \
+            admin receipt s cases/17 --out late
         [[ $(admin snapshot diff $first s cases/17 --contents) == 'E ./passport' ]]
 
         bftfs-node backup --cluster $cluster/cluster.toml --data $cluster/replica-0/data \

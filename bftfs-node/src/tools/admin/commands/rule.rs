@@ -149,7 +149,11 @@ impl FromStr for Squash {
 
 /// The subtree of a rule does not exist.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot find the subtree {}: {name}: {errno}", shown(path.as_os_str().as_bytes()))]
+#[error(
+    "cannot find the subtree {}: {name}: {errno}. Make it on a mount first; only `admin add` \
+     makes a missing one",
+    shown(path.as_os_str().as_bytes())
+)]
 struct NoSubtree {
     path: PathBuf,
     name: String,

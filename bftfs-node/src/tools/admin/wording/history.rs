@@ -205,7 +205,10 @@ fn refused_retention(path: &str, errno: Errno) -> String {
              copy its files in"
         ),
         Errno::EINVAL => {
-            format!("{path} has another owner: leave out --owner, and use chown on a mount")
+            format!(
+                "{path} has another owner: leave out --owner. Use chown on the mount of a client \
+                 that may write as root, or give each user a --subtree below it with `admin add`"
+            )
         }
         Errno::ERANGE => format!(
             "there can be {RETAINED_MAX} retained directories: use a subdirectory of one for {path}"

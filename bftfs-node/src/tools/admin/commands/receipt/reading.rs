@@ -141,7 +141,9 @@ impl Pipeline<'_> {
             && let Some((visit, step)) = self.steps.pop_front()
         {
             self.finish(&visit, step).map_err(|error| match self.past.erased(visit.file.ino) {
-                Some(erased) => anyhow::Error::new(erased).context(shown(&visit.path)),
+                Some(erased) => anyhow::Error::new(erased)
+                    .context(shown(&visit.path))
+                    .context("only a later snapshot can give this receipt"),
                 None => error,
             })?;
         }
