@@ -28,6 +28,7 @@ fn the_cluster_of_the_readme_outlives_its_primary() -> Result<()> {
     let output = shell.output()?;
     let [said, errors] = [&output.stdout, &output.stderr].map(|it| String::from_utf8_lossy(it));
     ensure!(output.status.success() && said.lines().any(|line| line == "hello"), "{said}{errors}");
+    ensure!(said.contains(" new-view "), "the reader sees no view change: {said}");
     Ok(())
 }
 
