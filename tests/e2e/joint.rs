@@ -95,11 +95,9 @@ impl<'a> Hosts<'a> {
         }
         let show = "cp /etc/bftfs/cluster.toml new.toml; bftfs-certs show | grep ^fingerprint";
         let told = self.run(founders[0].0, show)?;
+        let digits = told.trim_start_matches("fingerprint").trim();
         for user in users {
-            self.run(
-                user,
-                &format!("bftfs-certs follow new.toml --fingerprint '{}'", told.trim()),
-            )?;
+            self.run(user, &format!("bftfs-certs follow new.toml --fingerprint '{digits}'"))?;
         }
         self.compare(&[&Vec::from_iter(founders.iter().map(|it| it.0))[..], users].concat())
     }

@@ -23,6 +23,13 @@ const COMPARE: &str = r#"
     done
     umount $mount"#;
 
+/// Bob's release lists a real `.snapshots`, such as the thief's, but opens the snapshots in its
+/// place. So the names in his root are compared one by one.
+const COMPARE_NAMES: &str = r#"
+    root() { stat -c '%A %u %g' $1; ls -A --ignore .snapshots $1; }
+    diff <(root $record) <(root $mount)
+    for name in $(ls -A $record); do same $record/$name $mount/$name; done"#;
+
 impl Life<'_> {
     /// Returns what was checked.
     pub(super) fn check(&mut self) -> Result<String> {
@@ -43,7 +50,7 @@ impl Life<'_> {
         let script = format!("recorded='{recorded}' seen='{seen}'; {MOUNT} {COMPARE}");
         self.bash(AUDITOR, &script)?;
         // What his mount has cached must be current too.
-        self.bash(BOB, "same $record $mount")
+        self.bash(BOB, COMPARE_NAMES)
     }
 
     /// A quorum's answers hide one bad replica. So each must have the same new checkpoint, whose
