@@ -7,6 +7,7 @@ use std::path::Path;
 use anyhow::{Context as _, Result, ensure};
 use bftfs_dev::{MountGuard, MountMode};
 use procfs::process::{Process, Status};
+use rustix::mount::{MountFlags, mount_remount};
 
 use crate::lab::with_cluster;
 
@@ -30,6 +31,12 @@ fn memory(mount: &MountGuard) -> Result<u64> {
 fn fill(dir: &Path) -> Result<()> {
     fs::create_dir(dir)?;
     (0..100).try_for_each(|n| Ok(File::create(dir.join(format!("{n:012}"))).map(drop)?))
+}
+
+/// A mount has a record of each file in the kernel's cache, which no setting bounds. A remount
+/// empties that cache.
+fn forget_files(mount: &MountGuard) -> Result<()> {
+    Ok(mount_remount(mount.point(), MountFlags::NOSUID | MountFlags::NODEV, "")?)
 }
 
 /// Each setting is tried with two values, because a mount has other memory too.
@@ -65,7 +72,9 @@ mod long {
         with_cluster(4, |lab| {
             let mut directories = 0;
             let mut own = |size: &str| {
-                let mount = lab.mount_with(size, MountMode::default(), &["--own-bytes", size])?;
+                // Otherwise each of some 40,000 files would wait for the disks.
+                let options = ["--own-bytes", size, "-o", "write_behind"];
+                let mount = lab.mount_with(size, MountMode::default(), &options)?;
                 let top = mount.point().join(size);
                 fs::create_dir(&top)?;
                 let mut most = 0;
@@ -73,6 +82,7 @@ mod long {
                 while mount.counters()?.other["behind"]["delegations"] != 0 {
                     most = memory(&mount)?;
                     fill(&top.join(directories.to_string()))?;
+                    forget_files(&mount)?;
                     directories += 1;
                 }
                 anyhow::Ok(most)
@@ -85,6 +95,7 @@ mod long {
                     for entry in fs::read_dir(mount.point().join(format!("18M/{n}")))? {
                         entry?.metadata()?;
                     }
+                    forget_files(&mount)?;
                 }
                 memory(&mount)
             };
