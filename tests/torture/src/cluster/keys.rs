@@ -130,7 +130,9 @@ impl Cluster {
 
     /// A command of the administrator with this name and cluster file.
     pub(super) fn admin_as(&self, (name, file): (&str, &str), arguments: &[&str]) -> Command {
-        let mut admin = self.program("bftfs-node", &["admin", "--cluster", file]);
+        let old = arguments.first().and_then(|verb| self.old_for(verb));
+        let mut admin = Command::new(old.unwrap_or(&self.programs).join("bftfs-node"));
+        admin.args(["admin", "--cluster", file]);
         admin.args(&credentials(&format!("keys/client-{name}"), "client")[1..]);
         admin.args(["--timeout", &PATIENCE.as_secs().to_string()]).args(arguments);
         admin

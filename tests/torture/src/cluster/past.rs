@@ -2,6 +2,7 @@
 //! their own cluster file, and other administrators: each has one request at a time.
 
 use std::fs;
+use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, Result, ensure};
@@ -9,7 +10,7 @@ use bftfs_dev::testbed::WAITS;
 use serde_json::Value;
 
 use super::keys::FOUNDERS;
-use super::{Cluster, SPARES};
+use super::{Cluster, OLD_HOSTS, SPARES};
 use crate::history::Outcome;
 
 /// Where the commands run. Its link fails only in hostile runs.
@@ -21,18 +22,27 @@ impl Cluster {
         self.command(&[&["retain", name, "--for", "1y"], options].concat(), true).map(drop)
     }
 
-    /// Holds, releases or erases. A snapshot may have a case under the names of its draft.
+    /// Holds, releases or erases.
     pub(crate) fn change_path(&self, verb: &str, path: &str) -> Result<()> {
-        let force = if verb == "erase" { &["--force"][..] } else { &[] };
-        self.command(&[&[verb, path], force].concat(), true).map(drop)
+        self.command(&self.words(verb, path), true).map(drop)
+    }
+
+    /// A snapshot may have a case under the names of its draft, so an erasure needs force.
+    fn words<'a>(&self, verb: &'a str, path: &'a str) -> Vec<&'a str> {
+        let force = (verb == "erase" && self.old_for(verb).is_none()).then_some("--force");
+        [verb, path].into_iter().chain(force).collect()
+    }
+
+    /// The last release, if it has to give this command. Today's erasures need today's level.
+    pub(super) fn old_for(&self, verb: &str) -> Option<&PathBuf> {
+        self.old_on(OLD_HOSTS[0]).filter(|_| verb == "erase")
     }
 
     /// The replicas must refuse even the first request.
     pub(crate) fn erase_held(&self, path: &str) -> Result<Outcome> {
         let _alone = self.snapshot_command.lock();
         fs::copy(self.dir.join("keys/cluster.toml"), self.dir.join(FILE))?;
-        let output =
-            self.in_office(&["erase", path, "--force"])?.stderr(Stdio::piped()).output()?;
+        let output = self.in_office(&self.words("erase", path))?.stderr(Stdio::piped()).output()?;
         if output.status.success() || output.status.code() == Some(WAITS.into()) {
             return Ok(Outcome::Done);
         }
