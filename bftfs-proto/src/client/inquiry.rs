@@ -12,7 +12,7 @@ use crate::message::{Answer, Tag};
 use crate::types::SessionId;
 
 use super::calls::{Call, Submission};
-use super::{Client, ClientEvent, ClientOutput, Failure, How};
+use super::{Client, ClientEvent, ClientOutput, Failure};
 
 impl Client {
     /// The replicas say of this call that its session does not exist.
@@ -56,7 +56,8 @@ impl Client {
     fn settle_call(&mut self, Call { submission, tag, .. }: Call, record: &ExpiredSession) {
         let (Tag::Ordered(_, slot, number), Some(_)) = (tag, submission.ticket) else { return };
         let executed = record.iter().find(|last| (last.slot, last.number) == (slot, number));
-        match executed.filter(|_| matches!(submission.how, How::Ordered | How::Fenced)) {
+        // A record cannot tell whether a large result is that of a read, so the user's word counts.
+        match executed.filter(|last| last.result.is_some() || !submission.how.is_read()) {
             Some(last) => {
                 self.complete_submission(
                     &submission,

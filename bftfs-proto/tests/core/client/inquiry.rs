@@ -47,6 +47,23 @@ fn executed_requests_get_their_results_and_the_others_go_into_the_next_session()
 }
 
 #[test]
+fn an_ordered_read_is_repeated_only_if_the_record_lacks_its_result() {
+    let mut mount = Mount::new();
+    for (ticket, text) in [(1, b"x"), (2, b"y")] {
+        mount.submit(ticket, How::Read, text);
+        assert_eq!(agree(&mut mount, read_tag(ticket), &Answer::NotRead).len(), 1);
+    }
+    assert_eq!(agree(&mut mount, ordered(1), &Answer::NoSession), [Sent::Read(3)]);
+    let results = [&[done(1, b"done")][..], &lost(true)].concat();
+    assert_eq!(agree(&mut mount, read_tag(3), &record()), results);
+    let again = Body::Operation(SessionId(2), SlotIndex(0), 1, "y".into());
+    assert_eq!(
+        agree(&mut mount, Tag::Open(10), &Answer::Opened(SessionId(2))),
+        [Sent::Request(again)]
+    );
+}
+
+#[test]
 fn without_a_record_nothing_is_repeated() {
     for answer in [Answer::NoSession, Answer::NotRead] {
         let mut mount = inquiring();
